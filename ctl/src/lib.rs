@@ -38,7 +38,8 @@ mod wait;
 use access::{ConnectionArgs, MeshArgs};
 use commands::{
     add, alarms, allow, apply, auth, ca, check, cluster, context, delete, deny, describe, edit, events, explain, get, gui, history,
-    inspect, install, lock, pair::PairFlags, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why, zones,
+    inspect, install, lock, pair::AllowDenyFlags, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why,
+    zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
@@ -215,11 +216,11 @@ impl CtlCommand {
             | Self::Add(add::AddNamespacesArgs { place, .. })
             | Self::Lock(lock::LockArgs { place, .. })
             | Self::Allow(allow::AllowArgs {
-                flags: PairFlags { place, .. },
+                flags: AllowDenyFlags { place, .. },
                 ..
             })
             | Self::Deny(deny::DenyArgs {
-                flags: PairFlags { place, .. },
+                flags: AllowDenyFlags { place, .. },
                 ..
             })
             | Self::Events(events::EventsArgs { place, .. })

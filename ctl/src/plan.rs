@@ -4,7 +4,7 @@ use serde_json::Value;
 use ursa_api::writes::ChangesetResult;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_diagnosis::listed;
-use ursa_questions::survey::{ClosedConnections, ProxyGroup, ZonePlan, ZoneReplies};
+use ursa_questions::survey::{ClosedConnections, ProxyGroup, ZoneChangePlan, ZoneReplies};
 
 use crate::terminal::{Colour, Paint, line, safe, warn};
 
@@ -25,9 +25,9 @@ pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
 }
 
 /// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell or cannot close them.
-fn closing_warnings(plan: &ZoneReplies<ZonePlan>) -> Vec<String> {
+fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
     let (mut places, mut warnings) = (String::new(), Vec::new());
-    for ZonePlan { zone, groups, .. } in &plan.zones {
+    for ZoneChangePlan { zone, groups, .. } in &plan.zones {
         for group in groups.iter().filter(|group| group.close_count > 0) {
             let port = |closed: &ClosedConnections| match closed.only.is_empty() {
                 true => closed.port.to_string(),
@@ -76,7 +76,7 @@ fn counted(list: &[String], count: usize) -> String {
 }
 
 /// Formats the `plan` field of the response to `POST /changesets?plan=true`.
-pub(crate) fn lines(plan: &ZoneReplies<ZonePlan>, paint: Paint) -> String {
+pub(crate) fn lines(plan: &ZoneReplies<ZoneChangePlan>, paint: Paint) -> String {
     let mut out = String::new();
     for zone in &plan.zones {
         let title = format!("Zone {}: {} of {} proxies change", zone.zone, zone.changed, zone.proxies);

@@ -1,6 +1,6 @@
 //! Runs this version's validation on resources that a control plane has stored.
 use serde_json::{Value, json};
-use ursa_backend::validation::{CandidateResource, earlier};
+use ursa_backend::validation::{ResourceToValidate, earlier};
 use ursa_ctl_client::client::typed;
 use ursa_model::{FieldViolations, Kind, Labels, kind::SpecEncoding};
 
@@ -9,7 +9,7 @@ use crate::resource::{display_name, meta};
 /// Returns the violations for which this version would refuse the resource if it were new.
 pub(crate) fn violations(kind: Kind, resource: &Value) -> FieldViolations {
     let (labels, empty): (Labels, _) = (typed(&resource["labels"]).unwrap_or_default(), json!({}));
-    earlier::violations(&CandidateResource {
+    earlier::violations(&ResourceToValidate {
         kind,
         mesh: meta(resource).mesh,
         name: display_name(resource),

@@ -1,7 +1,7 @@
 //! Waits until the zones have a change and their proxies run it, and shows the progress. It long-polls the control plane.
 use std::time::Duration;
 
-use ursa_api::applied::{ZoneRefusal, ZoneSyncState, ZonesApplied};
+use ursa_api::applied::{ZoneRejectedResource, ZoneSyncState, ZoneSyncStateList};
 use ursa_api::history::TypedResourceName;
 use ursa_api::in_effect::PropagationStatus;
 use ursa_ctl_client::client::{ApiResponse, BlockingClient, runtime, typed};
@@ -114,7 +114,7 @@ impl Wait {
             _ => (String::new(), scope.query.as_str()),
         };
         let zones = for_zones(client, &revision, deadline, until)?;
-        let is_own = |refusal: &ZoneRefusal| {
+        let is_own = |refusal: &ZoneRejectedResource| {
             (last.revision > 0 && refusal.revision == last.revision) || scope.resources.iter().any(|one| refusal.may_be(one))
         };
         if let Some(applied) = &zones {
@@ -138,7 +138,7 @@ impl Wait {
 }
 
 /// Fails if a zone refuses one of the command's own resources. Other refusals cause only warnings.
-fn require_accepted(zones: &[ZoneSyncState], is_own: impl Fn(&ZoneRefusal) -> bool) -> Result<()> {
+fn require_accepted(zones: &[ZoneSyncState], is_own: impl Fn(&ZoneRejectedResource) -> bool) -> Result<()> {
     let own = Vec::from_iter(zones.iter().flat_map(|zone| zone.refusals(&is_own)));
     if own.is_empty() {
         zones
@@ -172,10 +172,10 @@ fn pause(deadline: Deadline) -> Result<()> {
 ///
 /// A wait for the proxies also goes on for a zone that disconnects meanwhile, because its proxies keep serving calls without the change.
 /// While no zone is connected, nothing can be checked, so it waits for the first one.
-fn for_zones(client: &mut BlockingClient, revision: &str, deadline: Deadline, until: Until) -> Result<Option<ZonesApplied>> {
+fn for_zones(client: &mut BlockingClient, revision: &str, deadline: Deadline, until: Until) -> Result<Option<ZoneSyncStateList>> {
     let (mut progress, mut awaited) = (Progress::default(), Vec::new());
     loop {
-        let Some(applied) = poll::<ZonesApplied>(client, "/zones/_applied", revision, deadline)? else {
+        let Some(applied) = poll::<ZoneSyncStateList>(client, "/zones/_applied", revision, deadline)? else {
             return Ok(None);
         };
         let (zones, revision) = (&applied.zones, applied.revision);

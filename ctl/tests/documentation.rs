@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ursa_diagnosis::{AlarmTrigger, FindingCode};
-use ursa_model::labels::table::{self, LabelOrAnnotation, LabelWriteRule, LabelWriter};
+use ursa_model::labels::table::{self, LabelOrAnnotation, LabelOwner, LabelWriteRule};
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
 
@@ -31,9 +31,9 @@ fn manual_has_the_table_of_labels() {
     let page = std::fs::read_to_string(&path).unwrap();
     let mut wanted = page.split_once(BEGIN).unwrap().0.to_owned() + BEGIN;
     for (writer, who) in [
-        (LabelWriter::User, "you set"),
-        (LabelWriter::Computed, "a write computes"),
-        (LabelWriter::Ursa, "Ursa sets"),
+        (LabelOwner::User, "you set"),
+        (LabelOwner::Computed, "a write computes"),
+        (LabelOwner::Ursa, "Ursa sets"),
     ] {
         for (form, title) in [(LabelOrAnnotation::Label, "Labels"), (LabelOrAnnotation::Annotation, "Annotations")] {
             let mut rows = String::new();

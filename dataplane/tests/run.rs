@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap};
 use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
-use ursa_runtime::{OnExit, TaskGroup, serve};
+use ursa_runtime::{TaskExitPolicy, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_dataplane");
@@ -276,7 +276,7 @@ async fn xds_rejection_reason_is_logged_by_dataplane() {
         Router::new().route(stream, post(move || async move { refused })),
         site.tasks.clone(),
     );
-    site.tasks.spawn("refusing", OnExit::Ignore, |cancel| {
+    site.tasks.spawn("refusing", TaskExitPolicy::Ignore, |cancel| {
         serve::http(listener, app, serve::ListenerLimits::default(), owner, cancel)
     });
 

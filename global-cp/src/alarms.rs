@@ -34,7 +34,7 @@ use ursa_model::{Kind, Timestamp};
 use ursa_plane::{ControlPlane, ControlPlaneProcess};
 use ursa_questions::{question, survey::ZoneReplies};
 use ursa_rest::{Error, SelfCheckSource};
-use ursa_runtime::{CancellationToken, heartbeat, tasks::OnExit};
+use ursa_runtime::{CancellationToken, heartbeat, tasks::TaskExitPolicy};
 use ursa_state::{Changeset, RequestId, ResourceCatalog, Revision, StoreView};
 
 pub use self::settings::NotificationsConfig;
@@ -82,7 +82,7 @@ pub(crate) fn start(host: &ControlPlaneProcess, node: u64, settings: &Notificati
     });
     for receiver in &alarms.receivers {
         let delivery = Delivery::new(alarms.clone(), receiver.clone());
-        host.tasks.spawn("notifications", OnExit::Shutdown, |cancel| async move {
+        host.tasks.spawn("notifications", TaskExitPolicy::Shutdown, |cancel| async move {
             cancel.run_until_cancelled(Box::pin(delivery.run(&cancel))).await;
             cancel.cancelled().await;
         });
@@ -93,7 +93,7 @@ pub(crate) fn start(host: &ControlPlaneProcess, node: u64, settings: &Notificati
     let (plane, selectors) = (host.plane.clone(), alarms.selectors());
     host.add_check("receivers", move || idle_selectors(&selectors, &plane.source().peek()));
     host.add_routes(routes::routes(&alarms));
-    host.tasks.spawn("alarms", OnExit::Shutdown, |cancel| async move {
+    host.tasks.spawn("alarms", TaskExitPolicy::Shutdown, |cancel| async move {
         cancel.run_until_cancelled(Box::pin(alarms.track(&cancel))).await;
         // If the store has shut down, the process is about to exit.
         cancel.cancelled().await;
@@ -143,7 +143,7 @@ impl Alarms {
         let (evidence, own, zones) = Box::pin(join3(
             ursa_rest::health_evidence(&self.plane, catalog, None, None, Some(ursa_traffic::TrafficQuery::default())),
             (self.own_state)(),
-            ZoneReplies::ask(&*zones, question::ChecksQuery { mesh: None }),
+            ZoneReplies::ask(&*zones, question::HealthFindingsQuery { mesh: None }),
         ))
         .await;
         let (evidence, nodes) = (evidence?, Ledger::read(&catalog.durable)?.nodes);

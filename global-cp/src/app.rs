@@ -11,11 +11,11 @@ use ursa_rest::{GuiFiles, ServerInfo};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
-    tasks::{ExitStatus, OnExit},
+    tasks::{ExitStatus, TaskExitPolicy},
     tls::TlsVersions,
 };
 use ursa_state::ControlPlaneRole;
-use ursa_sync::{KdsServer, ServerConfig, ServerParts, SyncMetrics, TokenAuth};
+use ursa_sync::{KdsServer, KdsServerDependencies, ServerConfig, SyncMetrics, ZoneTokenAuthenticator};
 
 use crate::{alarms, config::Config, multi_zone};
 
@@ -65,9 +65,9 @@ async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, servi
 
     let views = host.plane.store.subscribe();
     let auth = if config.kds.require_zone_token {
-        TokenAuth::required(views)
+        ZoneTokenAuthenticator::required(views)
     } else {
-        TokenAuth::optional(views)
+        ZoneTokenAuthenticator::optional(views)
     };
     let metrics = SyncMetrics::default();
     metrics.register(&mut host.registry.lock());
@@ -78,7 +78,7 @@ async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, servi
             version: ServerInfo::DEFAULT_VERSION.to_owned(),
             health_check_interval: HEALTH_CHECK,
         },
-        ServerParts {
+        KdsServerDependencies {
             source: host.plane.source(),
             sink: Arc::new(host.plane.clone()),
             auth: host.watch_refusals(auth),
@@ -94,7 +94,7 @@ async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, servi
     let links = config.notifications.gui_url(&config.tls.extra_sans, config.api.address);
     alarms::start(host, config.node.id, &config.notifications, &links)?;
     let (plane, events) = (host.plane.clone(), host.events.clone());
-    host.tasks.spawn("multi-zone-services", OnExit::Shutdown, |cancel| {
+    host.tasks.spawn("multi-zone-services", TaskExitPolicy::Shutdown, |cancel| {
         multi_zone::run(plane, events, cancel)
     });
     kds.share_quotas(host.quotas());
@@ -103,7 +103,8 @@ async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, servi
     host.on_stop(move || draining.drain());
     host.serve_https("kds", config.kds.address, kds.router(), &["h2"], TlsVersions::Tls12AndTls13)
         .await?;
-    host.tasks.spawn("kds-content", OnExit::Shutdown, move |cancel| kds.run(cancel));
+    host.tasks
+        .spawn("kds-content", TaskExitPolicy::Shutdown, move |cancel| kds.run(cancel));
 
     let shown = serde_json::to_value(config)?;
     host.serve_api(

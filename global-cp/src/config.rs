@@ -9,8 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ursa_plane::commands::{NodeConfig, NodeSettings, check};
 use ursa_plane::config::{
-    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, HistoryConfig, LinksConfig, ListenConfig, NodeIdConfig, ServerTlsConfig,
-    StoreLimits, everywhere,
+    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, ExternalLinksConfig, HistoryConfig, ListenConfig, NodeIdConfig,
+    ServerTlsConfig, StoreLimits, everywhere,
 };
 use ursa_runtime::{config, telemetry};
 
@@ -29,7 +29,7 @@ pub struct Config {
     pub kds: KdsConfig,
     pub login: AuthConfig,
     /// Links to logs, traces and dashboards, which the GUI shows beside a service.
-    pub links: LinksConfig,
+    pub links: ExternalLinksConfig,
     pub history: HistoryConfig,
     pub events: EventsConfig,
     pub notifications: NotificationsConfig,
@@ -72,7 +72,7 @@ impl Default for Config {
             cluster: None,
             api: ListenConfig::everywhere(5682),
             login: AuthConfig::default(),
-            links: LinksConfig::default(),
+            links: ExternalLinksConfig::default(),
             kds: KdsConfig::default(),
             history: HistoryConfig::default(),
             events: EventsConfig::default(),

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use ursa_api::cluster::{ClusterView, MemberView};
-use ursa_client::AdminChange;
+use ursa_client::AdminChangeRequest;
 use ursa_plane::commands::admin::AdminConnectionArgs;
 use ursa_runtime::address;
 
@@ -87,11 +87,11 @@ pub fn run(command: MemberCommand) -> BoxFuture<'static, Result<()>> {
                 print!("{}", shown(&serde_json::from_value(cluster)?));
                 return Ok(());
             }
-            MemberCommand::Add { id, at, valid_for, access } => (access, AdminChange::AddNode(id, at, valid_for)),
-            MemberCommand::Promote { id, instead_of, access } => (access, AdminChange::PromoteNode(id, instead_of)),
-            MemberCommand::Remove { id, access } => (access, AdminChange::RemoveNode(id)),
-            MemberCommand::Move { id, at, access } => (access, AdminChange::MoveNode(id, at)),
-            MemberCommand::Transfer { to, access } => (access, AdminChange::TransferLead(to)),
+            MemberCommand::Add { id, at, valid_for, access } => (access, AdminChangeRequest::AddNode(id, at, valid_for)),
+            MemberCommand::Promote { id, instead_of, access } => (access, AdminChangeRequest::PromoteNode(id, instead_of)),
+            MemberCommand::Remove { id, access } => (access, AdminChangeRequest::RemoveNode(id)),
+            MemberCommand::Move { id, at, access } => (access, AdminChangeRequest::MoveNode(id, at)),
+            MemberCommand::Transfer { to, access } => (access, AdminChangeRequest::TransferLead(to)),
         };
         let answer = access.open::<Config>()?.change(&change).await?;
         match answer["token"].as_str() {

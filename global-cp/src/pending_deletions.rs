@@ -6,7 +6,7 @@ use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
 use serde_json::Value;
-use ursa_client::AdminChange;
+use ursa_client::AdminChangeRequest;
 use ursa_plane::commands::admin::AdminConnectionArgs;
 
 use crate::config::Config;
@@ -52,8 +52,8 @@ pub fn run(command: HeldRemovalsCommand) -> BoxFuture<'static, Result<()>> {
                 print!("{}", shown(&pending));
                 return Ok(());
             }
-            HeldRemovalsCommand::Confirm { zone, kind, access } => (access, AdminChange::ConfirmDeletions(zone, kind)),
-            HeldRemovalsCommand::Keep { zone, access } => (access, AdminChange::CancelDeletions(zone)),
+            HeldRemovalsCommand::Confirm { zone, kind, access } => (access, AdminChangeRequest::ConfirmDeletions(zone, kind)),
+            HeldRemovalsCommand::Keep { zone, access } => (access, AdminChangeRequest::CancelDeletions(zone)),
         };
         let answer = access.open::<Config>()?.change(&change).await?;
         println!("{}", change.told(&answer));

@@ -13,7 +13,7 @@ use ursa_harness::mesh::programs::OUTSIDE;
 use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, answered, bring_up, describe, echo_reply};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
-use ursa_harness::traffic::switch::{PolicySwitchProbe, PolicyVersionSeen};
+use ursa_harness::traffic::switch::{ObservedPolicyVersion, PolicySwitchProbe};
 
 use crate::{resolve::resolve, steps};
 
@@ -205,9 +205,9 @@ async fn fail_over(demo: &mut DemoMesh, name: &str) -> anyhow::Result<()> {
     let load = LoadGenerator::with_backlog(plan, RATE as usize);
     let side = |old: &'static str| {
         move |answer: &ursa_harness::client::TimedResponse| match echo_reply(answer) {
-            Ok(said) if said.zone == old => PolicyVersionSeen::Old,
-            Ok(_) => PolicyVersionSeen::New,
-            Err(_) => PolicyVersionSeen::Wrong(describe(answer)),
+            Ok(said) if said.zone == old => ObservedPolicyVersion::Old,
+            Ok(_) => ObservedPolicyVersion::New,
+            Err(_) => ObservedPolicyVersion::Wrong(describe(answer)),
         }
     };
     let mut probe = PolicySwitchProbe::new(ConnectionMode::KeptAlive);

@@ -11,12 +11,12 @@ const IN_EFFECT: &str = "/_in-effect";
 const CLUSTER: &str = "/cluster";
 
 /// A client of a control plane's API.
-pub trait ApiFetcher: Sync {
+pub trait ControlPlaneApiFetcher: Sync {
     /// Sends a GET request on a new connection, and returns the JSON of a successful response.
     fn fetch(&self, path: &str) -> impl Future<Output = anyhow::Result<Value>>;
 }
 
-impl ApiFetcher for TestHttpClient {
+impl ControlPlaneApiFetcher for TestHttpClient {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         Ok(self.clone().with_mode(ConnectionMode::NewConnection).get_json(path).await?)
     }
@@ -27,7 +27,7 @@ impl ApiFetcher for TestHttpClient {
 ///
 /// # Errors
 /// If a proxy lags, an Envoy behind `admin_sockets` is warming, or a revision does not stand still.
-pub async fn check<C: ApiFetcher>(reporting: &[C], others: &[C], admin_sockets: &[PathBuf]) -> Result<(), String> {
+pub async fn check<C: ControlPlaneApiFetcher>(reporting: &[C], others: &[C], admin_sockets: &[PathBuf]) -> Result<(), String> {
     let reporting = reporting.iter().map(|client| Question { client, path: IN_EFFECT });
     let questions: Vec<_> = reporting
         .chain(others.iter().map(|client| Question { client, path: CLUSTER }))
@@ -41,7 +41,7 @@ struct Question<'a, C> {
     path: &'static str,
 }
 
-impl<C: ApiFetcher> InspectedControlPlane for Question<'_, C> {
+impl<C: ControlPlaneApiFetcher> InspectedControlPlane for Question<'_, C> {
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
             let Self { client, path } = *self;

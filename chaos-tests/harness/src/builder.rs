@@ -2,7 +2,7 @@
 //!
 //! ```ignore
 //! let mut clouds = MeshBuilder::new(paths)
-//!     .distance(LinkProfile::new(Duration::from_millis(70)))
+//!     .distance(NetworkLinkProfile::new(Duration::from_millis(70)))
 //!     .hidden_zone("west", "hub")
 //!     .older(MeshComponent::proxies("east"), last_release)
 //!     .start()
@@ -28,7 +28,7 @@ pub use control_plane::{ControlPlaneBuilder, RaftGroup, merge};
 pub use proxy::ProxyBuilder;
 pub use tokens::TokenIssuer;
 use tokio::process::Command;
-use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::links::NetworkLinkProfile;
 
 /// The absolute paths of the binaries that a test starts, and of the folder for their data.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ impl MeshComponent {
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub nodes: usize,
-    pub distance: LinkProfile,
+    pub distance: NetworkLinkProfile,
     /// The relay of each hidden zone.
     pub relays: BTreeMap<String, String>,
     pub older: BTreeMap<MeshComponent, PathBuf>,
@@ -92,7 +92,7 @@ impl MeshBuilder {
     pub fn new(paths: TestMeshPaths) -> Self {
         let options = Options {
             nodes: 1,
-            distance: LinkProfile::default(),
+            distance: NetworkLinkProfile::default(),
             relays: BTreeMap::new(),
             older: BTreeMap::new(),
             token_validity: "24h",
@@ -110,7 +110,7 @@ impl MeshBuilder {
 
     /// Sets the link from each zone to the other zones and to the global control plane, for a mesh on simulated hosts.
     #[must_use]
-    pub fn distance(mut self, link: LinkProfile) -> Self {
+    pub fn distance(mut self, link: NetworkLinkProfile) -> Self {
         self.options.distance = link;
         self
     }

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use ursa_test_kit::at_rest::{TeardownAssertions, admin_socket};
-use ursa_test_kit::links::{LinkProfile, NamespacedHost, VirtualNetwork};
+use ursa_test_kit::links::{NamespacedHost, NetworkLinkProfile, VirtualNetwork};
 
 pub use crate::builder::TestMeshPaths;
 use crate::builder::{MeshBuilder, MeshComponent, Options, RaftGroup, TokenIssuer, port};
@@ -36,12 +36,12 @@ const LOG_LINES: usize = 25;
 
 /// An API client that sends its requests from one host of the simulated network.
 #[derive(Clone, Debug)]
-pub struct HostApi {
+pub struct NamespacedApiClient {
     host: NamespacedHost,
     api: TestHttpClient,
 }
 
-impl HostApi {
+impl NamespacedApiClient {
     /// Sends one request, which must succeed.
     ///
     /// # Errors
@@ -70,14 +70,14 @@ impl HostApi {
     }
 }
 
-impl TokenIssuer for HostApi {
+impl TokenIssuer for NamespacedApiClient {
     async fn issue(&self, kind: &str, claims: &Value) -> anyhow::Result<String> {
         let (api, kind, claims) = (self.api.clone(), kind.to_owned(), claims.clone());
         self.host.run(async move { api.issue(&kind, &claims).await }).await
     }
 }
 
-impl crate::at_rest::ApiFetcher for HostApi {
+impl crate::at_rest::ControlPlaneApiFetcher for NamespacedApiClient {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         self.get(path).await
     }
@@ -112,14 +112,14 @@ impl TestMesh {
     }
 
     /// Applies the settings `link` to all links between the nodes of the global control plane.
-    pub fn link_nodes(&self, link: LinkProfile) {
+    pub fn link_nodes(&self, link: NetworkLinkProfile) {
         for (index, a) in self.nodes.iter().enumerate() {
             self.nodes[..index].iter().for_each(|b| self.network.set_link(a, b, link));
         }
     }
 
     /// Applies the settings `link` to the network link between the zones `east` and `west`.
-    pub fn link_zones(&self, link: LinkProfile) {
+    pub fn link_zones(&self, link: NetworkLinkProfile) {
         self.network.set_link(&self.east, &self.west, link);
     }
 
@@ -186,7 +186,7 @@ impl TestMesh {
     ///
     /// # Errors
     /// If the credentials do not exist yet.
-    pub fn node(&self, id: usize) -> anyhow::Result<HostApi> {
+    pub fn node(&self, id: usize) -> anyhow::Result<NamespacedApiClient> {
         self.client(&self.nodes[id - 1], &self.paths.data.join(GLOBAL_CA), &node_name(id))
     }
 
@@ -194,7 +194,7 @@ impl TestMesh {
     ///
     /// # Errors
     /// If the credentials do not exist yet.
-    pub fn zone(&self, zone: &str) -> anyhow::Result<HostApi> {
+    pub fn zone(&self, zone: &str) -> anyhow::Result<NamespacedApiClient> {
         self.client(self.host(zone), &self.builder().ca_file(zone), zone)
     }
 
@@ -312,9 +312,9 @@ impl TestMesh {
         }
     }
 
-    fn client(&self, host: &NamespacedHost, ca_file: &Path, process: &str) -> anyhow::Result<HostApi> {
+    fn client(&self, host: &NamespacedHost, ca_file: &Path, process: &str) -> anyhow::Result<NamespacedApiClient> {
         let api = self.builder().api(process, host.address(), ca_file)?;
-        Ok(HostApi { host: host.clone(), api })
+        Ok(NamespacedApiClient { host: host.clone(), api })
     }
 
     async fn start(&mut self, host: NamespacedHost, spec: ProcessSpec) -> anyhow::Result<()> {
@@ -344,9 +344,9 @@ impl Drop for TestMesh {
         let sockets = self.programs.keys().map(|name| admin_socket(&self.paths.data.join(name)));
         let sockets: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).collect();
         let zones = ZONES.into_iter().filter(|zone| self.programs.contains_key(*zone));
-        let zones: anyhow::Result<Vec<HostApi>> = zones.map(|zone| self.zone(zone)).collect();
+        let zones: anyhow::Result<Vec<NamespacedApiClient>> = zones.map(|zone| self.zone(zone)).collect();
         let nodes = (1..=self.nodes.len()).filter(|id| self.programs.contains_key(&node_name(*id)));
-        let nodes: anyhow::Result<Vec<HostApi>> = nodes.map(|id| self.node(id)).collect();
+        let nodes: anyhow::Result<Vec<NamespacedApiClient>> = nodes.map(|id| self.node(id)).collect();
         if !sockets.is_empty() {
             let text = |error| format!("{error:#}");
             self.ending

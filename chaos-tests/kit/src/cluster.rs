@@ -26,7 +26,7 @@ mod objects;
 mod polling;
 mod rest;
 
-pub use calls::{CallTally, PodCallLoop};
+pub use calls::{PodCallCounts, PodCallLoop};
 pub use command::{CommandOutput, TestCommand};
 pub use connection::{KubeTestCluster, ZONE, setting};
 pub use namespace::{KubeTestMesh, TestNamespace};

@@ -8,7 +8,7 @@
 //! ```ignore
 //! let mut network = VirtualNetwork::new(SEED);
 //! let (east, west) = (network.add_host(), network.add_host());
-//! network.set_link(&east, &west, LinkProfile::new(Duration::from_millis(80)).loss(0.02).megabits(20));
+//! network.set_link(&east, &west, NetworkLinkProfile::new(Duration::from_millis(80)).loss(0.02).megabits(20));
 //! let listener = west.run(TcpListener::bind(west.socket(80))).await?;
 //! let program = east.start(command).await?;
 //! ```
@@ -20,7 +20,7 @@ use tokio::time::Duration;
 
 use self::host::Namespace;
 pub use self::host::NamespacedHost;
-pub use self::link::LinkProfile;
+pub use self::link::NetworkLinkProfile;
 use self::router::Router;
 use self::worker::Worker;
 
@@ -53,7 +53,7 @@ impl VirtualNetwork {
         }
     }
 
-    /// Adds a host: the first has the address 10.77.0.1, the second 10.77.0.2. Its links to all other hosts start as [`LinkProfile::default`].
+    /// Adds a host: the first has the address 10.77.0.1, the second 10.77.0.2. Its links to all other hosts start as [`NetworkLinkProfile::default`].
     ///
     /// # Panics
     /// If the user may not open `/dev/net/tun`, or the program `ip` is missing.
@@ -69,7 +69,7 @@ impl VirtualNetwork {
 
     /// Applies the settings `link` to both directions between two hosts. Packets in flight keep their arrival time. A link that was cut
     /// stays cut.
-    pub fn set_link(&self, a: &NamespacedHost, b: &NamespacedHost, link: LinkProfile) {
+    pub fn set_link(&self, a: &NamespacedHost, b: &NamespacedHost, link: NetworkLinkProfile) {
         self.router.lock().change(a.address(), b.address(), |path| path.link = link);
     }
 

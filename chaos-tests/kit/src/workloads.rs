@@ -14,8 +14,8 @@
 //! ```
 pub use tonic::Code;
 
-pub use self::call::{BodyShape, CallFailure, CallSpec, ObservedCall};
-pub use self::caller::{SteadyCalls, WorkloadClient};
+pub use self::call::{CallFailure, CallSpec, HttpBodyProfile, ObservedCall};
+pub use self::caller::{PeriodicCallsHandle, WorkloadClient};
 pub use self::instance::{ReceivedRequest, ServerFault};
 pub use self::server::WorkloadServer;
 
@@ -35,7 +35,7 @@ pub enum WorkloadProtocol {
     Http1,
     /// HTTP/2 without TLS, with prior knowledge.
     Http2,
-    /// gRPC. Each chunk of a [`BodyShape`] is one message, so a body with several chunks makes a streaming call.
+    /// gRPC. Each chunk of a [`HttpBodyProfile`] is one message, so a body with several chunks makes a streaming call.
     Grpc,
     /// TCP, where the client speaks first.
     Tcp,

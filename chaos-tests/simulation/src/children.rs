@@ -15,7 +15,7 @@ const LONGEST: Duration = Duration::from_secs(120);
 
 /// A set of simulations to run, one for each random seed, and the settings for them.
 #[derive(Clone, Debug)]
-pub struct SeedBatch {
+pub struct SimulationBatch {
     /// Path of the `simulate` binary.
     pub program: PathBuf,
     pub seeds: std::ops::Range<u64>,
@@ -26,7 +26,7 @@ pub struct SeedBatch {
     pub defect: Option<String>,
 }
 
-impl SeedBatch {
+impl SimulationBatch {
     /// Runs one simulation for each seed, and passes every report to `each`. If `each` returns false, no more simulations are started.
     pub fn run(&self, mut each: impl FnMut(SimulationReport) -> bool) {
         let (next, stop) = (AtomicU64::new(self.seeds.start), AtomicBool::new(false));

@@ -6,7 +6,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ursa_model::{ResourceKey, Timestamp};
-use ursa_state::{ApplyOutcome, Changeset, CommitCondition, OpResult, PutOp, RequestId, Revision, StoreView, WriteOp, WritePrecondition};
+use ursa_state::{
+    ApplyOutcome, Changeset, CommitCondition, PutOp, RequestId, Revision, StoreView, WriteOp, WriteOpResult, WritePrecondition,
+};
 use ursa_store::{Error, LeaderWriteError};
 
 pub use self::succession::FailoverWriteTiming;
@@ -291,7 +293,7 @@ impl SimulatedClient {
             };
             let refused = match &answer {
                 Some(Ok(applied)) => {
-                    let unchanged = applied.results.iter().all(|result| *result == OpResult::Unchanged);
+                    let unchanged = applied.results.iter().all(|result| *result == WriteOpResult::Unchanged);
                     let done: fn(Revision) -> WriteOutcome = if unchanged { WriteOutcome::Unchanged } else { WriteOutcome::Done };
                     let told = done(applied.revision);
                     self.not_before(newest, applied.revision, "a write", running.process.node);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ursa_store::disk::{DiskFile, FileSystem, is_refusal};
 use ursa_store::testing::SimDisk;
 
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 use crate::network::NodeProcess;
 use crate::process_pause::ProcessPause;
 
@@ -23,11 +23,11 @@ pub struct NodeDisk {
     process_pause: ProcessPause,
     /// Longest duration of a sync without a fault.
     usual: Duration,
-    effects: EffectCounter,
+    effects: FaultEffectCounter,
 }
 
 impl NodeDisk {
-    pub fn new(process: &NodeProcess, usual: Duration, effects: EffectCounter) -> Self {
+    pub fn new(process: &NodeProcess, usual: Duration, effects: FaultEffectCounter) -> Self {
         Self {
             disk: process.disk.clone(),
             process_pause: process.process_pause.clone(),
@@ -160,8 +160,8 @@ mod tests {
     use super::*;
     use crate::ms;
 
-    fn disk() -> (SimDisk, NodeProcess, NodeDisk, EffectCounter) {
-        let (sim, effects) = (SimDisk::new(1), EffectCounter::default());
+    fn disk() -> (SimDisk, NodeProcess, NodeDisk, FaultEffectCounter) {
+        let (sim, effects) = (SimDisk::new(1), FaultEffectCounter::default());
         let process = NodeProcess {
             node: 1,
             number: 1,

@@ -103,9 +103,9 @@ impl fmt::Display for FaultEffectCounts {
 
 /// Counts effects. Clones share the counters.
 #[derive(Clone, Debug, Default)]
-pub struct EffectCounter(Arc<Mutex<FaultEffectCounts>>);
+pub struct FaultEffectCounter(Arc<Mutex<FaultEffectCounts>>);
 
-impl EffectCounter {
+impl FaultEffectCounter {
     /// Counts one event: the function `of` increments the matching counter.
     pub fn count(&self, of: impl FnOnce(&mut FaultEffectCounts)) {
         of(&mut self.0.lock());

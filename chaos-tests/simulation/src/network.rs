@@ -19,12 +19,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use ursa_runtime::CancellationToken;
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_store::testing::{PeerListener, PeerTransport, SimDisk, TransportError};
 
 use self::links::Links;
 pub use self::links::{LinkFault, SimulatedLink};
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 use crate::note;
 use crate::oracles::votes::VoteOracle;
 use crate::pause;
@@ -67,7 +67,7 @@ impl NodeProcess {
 pub struct SimulatedNetwork {
     trace: SimulationTrace,
     votes: VoteOracle,
-    effects: EffectCounter,
+    effects: FaultEffectCounter,
     state: Arc<Mutex<State>>,
 }
 
@@ -111,7 +111,7 @@ struct NodeTransport {
 }
 
 impl SimulatedNetwork {
-    pub fn new(seed: u64, usual: SimulatedLink, trace: SimulationTrace, votes: VoteOracle, effects: EffectCounter) -> Self {
+    pub fn new(seed: u64, usual: SimulatedLink, trace: SimulationTrace, votes: VoteOracle, effects: FaultEffectCounter) -> Self {
         Self {
             trace,
             votes,
@@ -216,7 +216,7 @@ impl SimulatedNetwork {
             // Nothing listens on that port, so the machine refuses the connection.
             let back = self.fate(call.to, call.from).first().copied();
             if let (Some(back), Some(answer)) = (back, answer) {
-                port.tasks.spawn("refusal", OnExit::Contain, |_| async move {
+                port.tasks.spawn("refusal", TaskExitPolicy::Contain, |_| async move {
                     pause(back).await;
                     let _ = answer.send(Err(TransportError::Unreachable("connection refused".to_owned())));
                 });
@@ -224,7 +224,7 @@ impl SimulatedNetwork {
             return;
         };
         let network = self.clone();
-        port.tasks.spawn("call", OnExit::Contain, |cancel| async move {
+        port.tasks.spawn("call", TaskExitPolicy::Contain, |cancel| async move {
             let work = async {
                 port.process.process_pause.over().await;
                 let answered = listener.answer(call.from, call.method, &call.messages).await;
@@ -313,7 +313,7 @@ impl PeerTransport for NodeTransport {
             for delay in fate {
                 let (network, call, answer) = (network.clone(), call.clone(), answer.take());
                 // A message that was sent is delivered even if its sender gives up, so delivery runs in a task of its own.
-                tasks.spawn("message", OnExit::Contain, |_| async move {
+                tasks.spawn("message", TaskExitPolicy::Contain, |_| async move {
                     pause(delay).await;
                     network.arrive(call, answer);
                 });

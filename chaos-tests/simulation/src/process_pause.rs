@@ -10,18 +10,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ursa_runtime::lease::Deadline;
 
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 
 /// The pause state of one process. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ProcessPause {
     until: Arc<Mutex<Deadline>>,
-    effects: EffectCounter,
+    effects: FaultEffectCounter,
 }
 
 impl ProcessPause {
     /// A process that is not paused.
-    pub fn new(effects: EffectCounter) -> Self {
+    pub fn new(effects: FaultEffectCounter) -> Self {
         Self {
             until: Arc::new(Mutex::new(Deadline::after(Duration::ZERO))),
             effects,
@@ -65,7 +65,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn overlapping_pauses_block_until_the_longest_ends() {
-        let effects = EffectCounter::default();
+        let effects = FaultEffectCounter::default();
         let process_pause = ProcessPause::new(effects.clone());
         assert!(!process_pause.is_on());
         assert_eq!(process_pause.at_least(ms(3)), ms(3));

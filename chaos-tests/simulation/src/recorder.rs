@@ -38,7 +38,7 @@ struct Recorded {
 /// Counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RunCounters {
+pub struct SimulationCounters {
     pub acknowledged: u64,
     pub reads: u64,
     pub unknown: u64,
@@ -62,7 +62,7 @@ pub struct RunCounters {
     pub agreed: u64,
 }
 
-impl AddAssign for RunCounters {
+impl AddAssign for SimulationCounters {
     fn add_assign(&mut self, other: Self) {
         self.acknowledged += other.acknowledged;
         self.reads += other.reads;
@@ -79,7 +79,7 @@ impl AddAssign for RunCounters {
     }
 }
 
-impl fmt::Display for RunCounters {
+impl fmt::Display for SimulationCounters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -193,7 +193,7 @@ impl ClientRecorder {
         self.0.lock().conditions.clone()
     }
 
-    pub fn done(&self) -> RunCounters {
+    pub fn done(&self) -> SimulationCounters {
         let recorded = self.0.lock();
         let told = |of: fn(&WriteOutcome) -> bool| recorded.writes.iter().filter(move |(_, told)| of(told));
         let conditional = told(|told| matches!(told, WriteOutcome::Done(_) | WriteOutcome::Unchanged(_)));
@@ -203,7 +203,7 @@ impl ClientRecorder {
                 .get(id)
                 .is_some_and(|condition| condition.expect != WritePrecondition::Any)
         };
-        RunCounters {
+        SimulationCounters {
             acknowledged: recorded.acknowledged,
             reads: recorded.reads,
             unknown: told(|told| *told == WriteOutcome::Nothing).count() as u64,
@@ -213,7 +213,7 @@ impl ClientRecorder {
             returned: recorded.returned,
             conditional: conditional.filter(|(id, _)| depends(id)).count() as u64,
             rejected: told(|told| matches!(told, WriteOutcome::Rejected(_))).count() as u64,
-            ..RunCounters::default()
+            ..SimulationCounters::default()
         }
     }
 }

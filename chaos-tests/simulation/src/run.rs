@@ -9,18 +9,18 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use ursa_pki::node::{ClusterCa, ClusterName, NODE_CERT_LIFETIME};
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_state::Revision;
 use ursa_store::{NodeTls, RaftTimings, log};
 
 use crate::clients::{ClientBehaviour, FailoverWriteTiming, SimulatedClient};
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 use crate::judge::{OracleViolation, ViolationCollector};
 use crate::network::{SimulatedLink, SimulatedNetwork};
 use crate::oracles::agreement::{self, AgreementOracle};
 use crate::oracles::votes::VoteOracle;
 use crate::oracles::{conditions, linearizable, panics, progress, writes};
-use crate::recorder::{ClientRecorder, RunCounters};
+use crate::recorder::{ClientRecorder, SimulationCounters};
 use crate::trace::SimulationTrace;
 use crate::watchers::ChangeWatcher;
 use crate::world::{SimulatedCluster, SimulationSettings};
@@ -71,7 +71,7 @@ pub struct SimulationReport {
     /// Number of events in the trace.
     pub events: u64,
     pub lines: Vec<String>,
-    pub done: RunCounters,
+    pub done: SimulationCounters,
     /// Simulated duration.
     pub time: Duration,
 }
@@ -93,7 +93,7 @@ impl SimulationReport {
             hash: 0,
             events: 0,
             lines: Vec::new(),
-            done: RunCounters::default(),
+            done: SimulationCounters::default(),
             time: Duration::ZERO,
         }
     }
@@ -163,11 +163,11 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (SimulationSettin
             snapshot_every,
             ..RaftTimings::default()
         },
-        log: log::LogOptions {
+        log: log::WalOptions {
             segment_bytes,
             room_bytes: segment_bytes / 8,
             cache_bytes: usize::try_from(pick(rng, &[256, 16 << 10, 1 << 20])).unwrap_or(256),
-            ..log::LogOptions::default()
+            ..log::WalOptions::default()
         },
         sync_time: Duration::from_micros(200)..ms(sync),
         propose_timeout: ms(pick(rng, &[1000, 3000, 10_000])),
@@ -218,7 +218,7 @@ async fn run(seed: u64, options: SimulationOptions, tls: Arc<BTreeMap<u64, NodeT
         settings.timings.snapshot_every,
         settings.log
     );
-    let effects = EffectCounter::default();
+    let effects = FaultEffectCounter::default();
     let network = SimulatedNetwork::new(rng.random(), link, trace.clone(), votes.clone(), effects.clone());
     let world = SimulatedCluster::new(rng.random(), settings, network, judge.clone(), trace.clone(), votes, effects);
     let (recorder, agreement) = (ClientRecorder::default(), AgreementOracle::new(judge.clone()));
@@ -250,7 +250,7 @@ async fn run(seed: u64, options: SimulationOptions, tls: Arc<BTreeMap<u64, NodeT
         hash,
         events,
         lines: trace.lines(),
-        done: RunCounters {
+        done: SimulationCounters {
             members: world.changes(),
             effects: world.effects.seen(),
             agreed,
@@ -287,12 +287,12 @@ async fn run_phases(
         move |world, id| {
             for slow in [Duration::ZERO, ms(1500)] {
                 let watcher = ChangeWatcher::new(id, seed, slow, world.clone(), agreement_too.clone());
-                world.tasks.spawn("watcher", OnExit::Ignore, |_| watcher.work());
+                world.tasks.spawn("watcher", TaskExitPolicy::Ignore, |_| watcher.work());
             }
             employ(world, id);
         },
     );
-    let beside = |name, work| world.tasks.spawn(name, OnExit::Ignore, |_| work);
+    let beside = |name, work| world.tasks.spawn(name, TaskExitPolicy::Ignore, |_| work);
     beside(
         "progress",
         Box::pin(progress::watch(world.clone())) as futures::future::BoxFuture<'static, ()>,
@@ -321,7 +321,7 @@ async fn run_phases(
 
 /// Spawns a client's `work` as a task, which runs until `busy` is cancelled.
 fn until_cancelled(busy: &TaskGroup, work: impl Future<Output = ()> + Send + 'static) {
-    busy.spawn("client", OnExit::Ignore, |cancel| async move {
+    busy.spawn("client", TaskExitPolicy::Ignore, |cancel| async move {
         tokio::select! {
             biased;
             () = cancel.cancelled() => {}

@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tokio_stream::{Stream, StreamExt};
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_store::testing::SimDisk;
 use ursa_store::{NodeTls, RaftTimings, Store, log};
 
 pub use self::end::CrashKind;
 pub use crate::changes::MembershipCounters;
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 use crate::judge::ViolationCollector;
 use crate::network::{NodeProcess, SimulatedNetwork};
 use crate::note;
@@ -43,7 +43,7 @@ pub struct RunningStore {
 pub struct SimulationSettings {
     pub nodes: u64,
     pub timings: RaftTimings,
-    pub log: log::LogOptions,
+    pub log: log::WalOptions,
     pub sync_time: std::ops::Range<Duration>,
     pub propose_timeout: Duration,
     /// Encryption at rest is on.
@@ -85,7 +85,7 @@ pub struct SimulatedCluster {
     pub trace: SimulationTrace,
     pub votes: VoteOracle,
     /// What the injected faults did.
-    pub effects: EffectCounter,
+    pub effects: FaultEffectCounter,
     /// Tasks that run beside the nodes.
     pub tasks: TaskGroup,
     seed: u64,
@@ -152,7 +152,7 @@ impl SimulatedCluster {
         judge: ViolationCollector,
         trace: SimulationTrace,
         votes: VoteOracle,
-        effects: EffectCounter,
+        effects: FaultEffectCounter,
     ) -> Self {
         let members: BTreeMap<u64, String> = (1..=settings.nodes).map(|id| (id, address(id))).collect();
         let node = |id| {
@@ -215,7 +215,7 @@ impl SimulatedCluster {
             follow(self, id);
         }
         let world = self.clone();
-        self.tasks.spawn("node", OnExit::Ignore, |cancel| async move {
+        self.tasks.spawn("node", TaskExitPolicy::Ignore, |cancel| async move {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {}

@@ -409,7 +409,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             services,
             rate,
             seconds,
-        } => scale::ScaleBenchmark::Storm(large::storm::StormBenchOptions {
+        } => scale::ScaleBenchmark::Storm(large::storm::DeployStormBenchOptions {
             envoy,
             services: services.into(),
             rate: rate.into(),

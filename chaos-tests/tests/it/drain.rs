@@ -13,7 +13,7 @@ use ursa_harness::clouds::{TestMesh, node_name, until};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::rollout::ROLLOUTS;
 use ursa_test_kit::wait::{self, ConditionWaiter};
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, ServerFault, SteadyCalls, WorkloadClient, WorkloadServer};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, PeriodicCallsHandle, ServerFault, WorkloadClient, WorkloadServer};
 
 /// Options that make each step of a zone drain as short as possible. `--ignore slow` turns off the latency check, so that a busy machine
 /// cannot affect the result.
@@ -30,7 +30,7 @@ struct Mesh {
     /// The applications of `web` in zone west.
     in_west: Vec<WorkloadServer>,
     _in_east: [Vec<WorkloadServer>; 2],
-    _calls: Vec<SteadyCalls>,
+    _calls: Vec<PeriodicCallsHandle>,
     clouds: TestMesh,
     _data: tempfile::TempDir,
 }
@@ -101,7 +101,7 @@ impl Mesh {
         // A POST is not retried once it was delivered, so the caller sees its failure.
         let call = |index| {
             if index == 0 {
-                CallSpec::post(BodyShape::bytes(10))
+                CallSpec::post(HttpBodyProfile::bytes(10))
             } else {
                 CallSpec::default()
             }

@@ -245,7 +245,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
 /// The API of the zone on this machine, with this data folder.
 struct ZoneApi<'a>(&'a Machine, &'a Path);
 
-impl at_rest::ApiFetcher for ZoneApi<'_> {
+impl at_rest::ControlPlaneApiFetcher for ZoneApi<'_> {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&ask(self.0, self.1, "GET", path, &Value::Null))?)
     }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
-use ursa_migrate::access::{PossibleCall, calls};
+use ursa_migrate::access::{CallAccessDecision, calls};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{self, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
@@ -21,7 +21,7 @@ type Answers = BTreeMap<(String, String, u16), bool>;
 /// The distance between a service's port and that of its outbounds.
 const OUTBOUNDS: u16 = 12_000;
 
-fn answers(documents: &[Value], answer: fn(&PossibleCall) -> bool) -> Answers {
+fn answers(documents: &[Value], answer: fn(&CallAccessDecision) -> bool) -> Answers {
     let migration = convert(documents);
     let all = calls(&migration.meshes[0], &migration.resources).unwrap();
     all.iter()
@@ -29,7 +29,7 @@ fn answers(documents: &[Value], answer: fn(&PossibleCall) -> bool) -> Answers {
         .collect()
 }
 
-fn in_kuma(call: &PossibleCall) -> bool {
+fn in_kuma(call: &CallAccessDecision) -> bool {
     call.in_kuma.unwrap()
 }
 

@@ -34,14 +34,15 @@ use ursa_proto::{
     kds::kds_sync_service_client::KdsSyncServiceClient,
 };
 use ursa_rest::{ApiContext, ServerInfo};
-use ursa_runtime::{OnExit, PropagationLog, TaskGroup};
+use ursa_runtime::{PropagationLog, TaskExitPolicy, TaskGroup};
 use ursa_state::{
-    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedTier, RequestId, ResourceCatalog, StoreCommand, StoreState, StoreView,
-    events::EventRecorder,
+    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedStateStore, RequestId, ResourceCatalog, StoreCommand, StoreState,
+    StoreView, events::EventRecorder,
 };
 use ursa_sync::{
-    ChangesetSink, KdsServer, ResourceSource, ServerConfig, ServerParts, SinkError, SyncMetrics, ZoneAuth, ZoneAuthDenied,
-    peer::{LocalNodeInfo, PeerFeatures},
+    ChangesetSink, ChangesetSinkError, KdsServer, KdsServerDependencies, ResourceSource, ServerConfig, SyncMetrics, ZoneAuth,
+    ZoneAuthDenied,
+    peer::{KdsPeerFeatures, LocalNodeInfo},
     receiver::{self, KdsReceiver},
     scope,
 };
@@ -72,7 +73,7 @@ struct Memory {
     role: ControlPlaneRole,
     state: Arc<Mutex<(StoreState, u64)>>,
     views: watch::Sender<StoreView>,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
 }
 
 impl Memory {
@@ -89,7 +90,7 @@ impl Memory {
             role,
             state: Arc::new(Mutex::new((state, 1))),
             views,
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
         }
     }
 
@@ -122,11 +123,11 @@ impl ApiBackend for Memory {
 }
 
 impl ChangesetSink for Memory {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
         async { Ok(self.change(set)) }.boxed()
     }
 
-    fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
         async { Ok(()) }.boxed()
     }
 }
@@ -150,7 +151,7 @@ impl ZoneAuth for Everybody {
 /// Serves `routes` over an in-memory pipe, and returns the client's end.
 fn serve(tasks: &TaskGroup, routes: Routes) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(1024 * 1024);
-    tasks.spawn("pipe", OnExit::Ignore, move |_| async move {
+    tasks.spawn("pipe", TaskExitPolicy::Ignore, move |_| async move {
         let incoming = tokio_stream::once(Ok::<_, std::io::Error>(ours));
         Server::builder().add_routes(routes).serve_with_incoming(incoming).await.unwrap();
     });
@@ -202,7 +203,7 @@ impl Global {
                 version: "0".into(),
                 health_check_interval: Duration::from_secs(10),
             },
-            ServerParts {
+            KdsServerDependencies {
                 source: ResourceSource::new(ControlPlaneRole::Global, memory.views.subscribe(), memory.observed.clone()),
                 sink: Arc::new(memory),
                 auth: Arc::new(Everybody),
@@ -212,7 +213,7 @@ impl Global {
             },
         );
         let routes = Routes::from(server.router());
-        tasks.spawn("kds", OnExit::Shutdown, |cancel| server.run(cancel));
+        tasks.spawn("kds", TaskExitPolicy::Shutdown, |cancel| server.run(cancel));
         let kds = connect(serve(tasks, routes)).await;
         Self {
             api,
@@ -238,7 +239,7 @@ impl Global {
 /// Runs the zone's side of the GlobalToZoneSync stream, and writes the changes that the receiver accepts to the zone's store.
 async fn sync_down(memory: Memory, channel: Channel) {
     let mut receiver = KdsReceiver::new(receiver::KdsReceiverConfig {
-        site: scope::ReceiverRole::Zone,
+        site: scope::KdsReceiverRole::Zone,
         identity: LocalNodeInfo {
             zone: ZONE.into(),
             instance: "z".into(),
@@ -252,28 +253,28 @@ async fn sync_down(memory: Memory, channel: Channel) {
     let (tx, rx) = mpsc::channel(128);
     let mut request = Request::new(ReceiverStream::new(rx));
     request.metadata_mut().insert("client-id", ZONE.parse().unwrap());
-    let features: Vec<&str> = PeerFeatures::OURS_IN_METADATA.names().collect();
+    let features: Vec<&str> = KdsPeerFeatures::OURS_IN_METADATA.names().collect();
     request.metadata_mut().insert("features", features.join(",").parse().unwrap());
-    let mut actions: VecDeque<_> = receiver.handle(receiver::ReceiverEvent::Start, &memory.picture()).into();
+    let mut actions: VecDeque<_> = receiver.handle(receiver::KdsReceiverEvent::Start, &memory.picture()).into();
     let mut request = Some(request);
     let mut responses: Option<Streaming<DeltaDiscoveryResponse>> = None;
     loop {
         while let Some(action) = actions.pop_front() {
             match action {
-                receiver::ReceiverAction::Send(message) => tx.send(message).await.unwrap(),
-                receiver::ReceiverAction::Apply(batch) => {
+                receiver::KdsReceiverAction::Send(message) => tx.send(message).await.unwrap(),
+                receiver::KdsReceiverAction::Apply(batch) => {
                     if !batch.ops.is_empty() || batch.global.is_some() {
                         let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), batch.ops.clone());
                         set.global = batch.global;
                         memory.change(set);
                     }
                     memory.observed.apply(Timestamp::now(), batch.observations);
-                    actions.extend(receiver.handle(receiver::ReceiverEvent::Stored { refused: Vec::new() }, &memory.picture()));
+                    actions.extend(receiver.handle(receiver::KdsReceiverEvent::Stored { refused: Vec::new() }, &memory.picture()));
                 }
-                receiver::ReceiverAction::Report(report) => {
-                    assert!(!matches!(report, receiver::ReceiverReport::Refused { .. }), "{report:?}")
+                receiver::KdsReceiverAction::Report(report) => {
+                    assert!(!matches!(report, receiver::KdsReceiverReport::Refused { .. }), "{report:?}")
                 }
-                receiver::ReceiverAction::Close(why) => panic!("{why}"),
+                receiver::KdsReceiverAction::Close(why) => panic!("{why}"),
             }
         }
         if let Some(request) = request.take() {
@@ -286,7 +287,7 @@ async fn sync_down(memory: Memory, channel: Channel) {
             );
         }
         match responses.as_mut().unwrap().message().await {
-            Ok(Some(response)) => actions.extend(receiver.handle(receiver::ReceiverEvent::Response(response), &memory.picture())),
+            Ok(Some(response)) => actions.extend(receiver.handle(receiver::KdsReceiverEvent::Response(response), &memory.picture())),
             // The stream has closed, which means that the test is over.
             Ok(None) | Err(_) => return,
         }
@@ -319,7 +320,7 @@ impl Zone {
             other_zones: None,
             sign: ursa_zone_cp::signing::signers(None, None),
         };
-        tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
+        tasks.spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
         let ads = AdsServer {
             hold: Default::default(),
             registrar: DataplaneRegistrar::new(zone.clone(), memory.views.subscribe(), store),
@@ -336,7 +337,7 @@ impl Zone {
         };
         let ads = connect(serve(tasks, Routes::new(AdsGrpcService::new(ads)))).await;
         let (down, kds) = (memory.clone(), global.kds.clone());
-        tasks.spawn("kds-down", OnExit::Ignore, |_| sync_down(down, kds));
+        tasks.spawn("kds-down", TaskExitPolicy::Ignore, |_| sync_down(down, kds));
         Self { memory, ads }
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use ursa_bench::scale::federation::MultiZoneDeployment;
 use ursa_bench::scale::process::put;
-use ursa_bench::scale::traffic::{caller::CallingSidecar, counted};
+use ursa_bench::scale::traffic::{caller::TrafficBenchSidecar, counted};
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_test_kit::{network, patience};
@@ -102,7 +102,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     zone_cp.wait_for_mesh().await?;
     let shown = zone_cp.api().get_json("/config").await?.to_string() + &std::fs::read_to_string(zone_cp.log())?;
     anyhow::ensure!(!shown.contains("Bearer secret"), "the header for the collector is shown");
-    let caller = Box::pin(CallingSidecar::start(&zone_cp, "east", 2, bin, envoy)).await?;
+    let caller = Box::pin(TrafficBenchSidecar::start(&zone_cp, "east", 2, bin, envoy)).await?;
     let global = federation.global.api();
     let call = async |service, times| {
         for _ in 0..times {

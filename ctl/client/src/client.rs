@@ -11,13 +11,13 @@ use hyper::{Method, StatusCode, Uri, body::Bytes, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
-use ursa_client::{AdminChange, BufferedRequest, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, server_name};
+use ursa_client::{AdminChangeRequest, BufferedRequest, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, server_name};
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::tls;
 
 use crate::contexts::SavedContext;
 use crate::error::{Error, FailureExitCode, Result};
-use crate::forward::ClusterPort;
+use crate::forward::PortForwardTarget;
 
 mod follow;
 mod refusal;
@@ -55,7 +55,7 @@ pub struct ApiResponse {
 pub struct BlockingClient {
     runtime: Runtime,
     addresses: Vec<String>,
-    forward: Option<ClusterPort>,
+    forward: Option<PortForwardTarget>,
     tls: Arc<ClientConfig>,
     token: String,
     /// The connection, kept for the next request.
@@ -231,7 +231,7 @@ impl BlockingClient {
     }
 
     /// Sends the request for `change`, and returns the response body.
-    pub fn change(&mut self, change: &AdminChange) -> Result<Value> {
+    pub fn change(&mut self, change: &AdminChangeRequest) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).map(|answer| answer.body)
     }
@@ -327,7 +327,7 @@ impl BlockingClient {
         let local = self
             .forward
             .as_ref()
-            .map(ClusterPort::local_address)
+            .map(PortForwardTarget::local_address)
             .transpose()
             .map_err(AttemptError::Retry)?;
         let opening = RestConnection::open(

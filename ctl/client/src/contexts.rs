@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use ursa_runtime::{document, fs, text};
 
 use crate::error::{Error, Result};
-use crate::forward::ClusterPort;
+use crate::forward::PortForwardTarget;
 
 /// Maximum size of the configuration file. Each context needs a few KiB for its CA and token.
 const MAX_FILE: u64 = 4 * 1024 * 1024;
@@ -36,7 +36,7 @@ pub struct SavedContext {
     pub mesh: String,
     /// The port in a cluster to which kubectl forwards all connections. `addresses` then only has the name in the certificate.
     #[serde(skip_serializing)]
-    pub forward: Option<ClusterPort>,
+    pub forward: Option<PortForwardTarget>,
     /// The context of kubectl for each zone that `ursactl install` has installed.
     #[serde(skip_serializing)]
     pub clusters: BTreeMap<String, String>,
@@ -279,7 +279,7 @@ mod tests {
         let path = folder.path().join("config.yaml");
         let cluster = "arn:aws:eks:us-east-1:7:cluster/a \"b\" #c";
         let login = SavedContext {
-            forward: Some(ClusterPort {
+            forward: Some(PortForwardTarget {
                 context: cluster.into(),
                 namespace: "ursa-system".into(),
                 object: "service/ursa-global".into(),

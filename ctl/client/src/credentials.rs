@@ -20,11 +20,11 @@ const NO_INPUT: &str = "/dev/null";
 const SLOW: Duration = Duration::from_secs(10);
 
 /// The contexts to which this process has logged in.
-static LOGGED_IN: Mutex<BTreeMap<String, PluginInteraction>> = Mutex::new(BTreeMap::new());
+static LOGGED_IN: Mutex<BTreeMap<String, CredentialPluginInteraction>> = Mutex::new(BTreeMap::new());
 
 /// The needs of a context's credential plugin after the login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PluginInteraction {
+pub enum CredentialPluginInteraction {
     /// The context has no plugin.
     None,
     /// The plugin may prompt again when its credentials expire.
@@ -34,7 +34,7 @@ pub enum PluginInteraction {
 }
 
 /// Runs the credential plugin of a context with the user's terminal, if it has one and this process has not done so yet.
-pub fn log_in(context: &str) -> Result<PluginInteraction> {
+pub fn log_in(context: &str) -> Result<CredentialPluginInteraction> {
     let mut logged_in = LOGGED_IN.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(plugin) = logged_in.get(context) {
         return Ok(*plugin);
@@ -43,14 +43,14 @@ pub fn log_in(context: &str) -> Result<PluginInteraction> {
     let mode = "--output=jsonpath={.users[*].user.exec.interactiveMode}";
     // The caller's own command reports a missing kubectl or context. kubectl fills in the mode of each plugin.
     let Ok(Ok(mode)) = program::run("kubectl", &[&flag, "config", "view", "--minify", mode], "") else {
-        return Ok(PluginInteraction::None);
+        return Ok(CredentialPluginInteraction::None);
     };
     let plugin = match mode.trim() {
-        "" => PluginInteraction::None,
-        "Always" => PluginInteraction::NeedsTerminal,
-        _ => PluginInteraction::MayPrompt,
+        "" => CredentialPluginInteraction::None,
+        "Always" => CredentialPluginInteraction::NeedsTerminal,
+        _ => CredentialPluginInteraction::MayPrompt,
     };
-    if plugin != PluginInteraction::None {
+    if plugin != CredentialPluginInteraction::None {
         let failed = |why| {
             Error::new(
                 FailureExitCode::Unreachable,
@@ -64,11 +64,11 @@ pub fn log_in(context: &str) -> Result<PluginInteraction> {
 }
 
 /// Makes one request, during which the plugin has standard error and the terminal.
-fn run_plugin(context: &str, flag: &str, plugin: PluginInteraction) -> std::result::Result<(), String> {
+fn run_plugin(context: &str, flag: &str, plugin: CredentialPluginInteraction) -> std::result::Result<(), String> {
     // Standard input may be a pipe with resources.
     let terminal = io::stderr().is_terminal().then(|| File::open(TERMINAL).ok()).flatten();
     let has_terminal = terminal.is_some();
-    if plugin == PluginInteraction::NeedsTerminal && !has_terminal {
+    if plugin == CredentialPluginInteraction::NeedsTerminal && !has_terminal {
         return Err("its credential plugin has `interactiveMode: Always`, and there is no terminal".to_owned());
     }
     let mut kubectl = Command::new("kubectl");
@@ -92,7 +92,7 @@ fn run_plugin(context: &str, flag: &str, plugin: PluginInteraction) -> std::resu
     }
 }
 
-impl PluginInteraction {
+impl CredentialPluginInteraction {
     /// Like [`program::run`], for kubectl or Helm with this plugin. An argument that ends in `=-` names the input.
     pub fn run(self, program: &str, arguments: &[&str], input: &str) -> io::Result<std::result::Result<String, String>> {
         if self != Self::NeedsTerminal {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::credentials::{self, PluginInteraction};
+use crate::credentials::{self, CredentialPluginInteraction};
 use crate::error::{Error, FailureExitCode, Result};
 use crate::program::{collect, read_chunks};
 
@@ -17,12 +17,12 @@ const START: Duration = Duration::from_secs(40);
 const SUPERVISOR: &str = r#"trap "" INT HUP; input=$1; shift; "$@" <"$input" 2>&1 & exec >/dev/null; read -r _; kill $!"#;
 
 /// The forwards of this process. All clients of one port share a kubectl.
-static RUNNING: Mutex<Vec<(ClusterPort, Forward)>> = Mutex::new(Vec::new());
+static RUNNING: Mutex<Vec<(PortForwardTarget, Forward)>> = Mutex::new(Vec::new());
 
 /// A port of a Service or a Pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClusterPort {
+pub struct PortForwardTarget {
     /// The name of kubectl's context.
     pub context: String,
     pub namespace: String,
@@ -38,7 +38,7 @@ struct Forward {
     output: Receiver<Vec<u8>>,
 }
 
-impl ClusterPort {
+impl PortForwardTarget {
     /// Returns a loopback address that leads to the port. It starts kubectl if that does not run, or has ended with its Pod.
     pub fn local_address(&self) -> Result<String> {
         let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,7 +69,7 @@ impl ClusterPort {
 }
 
 impl Forward {
-    fn start(command: &[&str], plugin: PluginInteraction) -> std::result::Result<Self, String> {
+    fn start(command: &[&str], plugin: CredentialPluginInteraction) -> std::result::Result<Self, String> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SUPERVISOR, "sh", plugin.input()]).args(command);
         let supervisor = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
@@ -115,13 +115,13 @@ mod tests {
     #[test]
     fn port_forward_exits_with_its_owner_and_reports_failures() {
         let script = "echo 'Password: Forwarding from 127.0.0.1:7 -> 5682'; exec sleep 600";
-        let mut forward = Forward::start(&["sh", "-c", script], PluginInteraction::None).unwrap();
+        let mut forward = Forward::start(&["sh", "-c", script], CredentialPluginInteraction::None).unwrap();
         assert!(forward.address == "127.0.0.1:7" && forward.is_running());
         drop(forward.supervisor.stdin.take());
         assert_eq!(forward.output.recv_timeout(START), Err(mpsc::RecvTimeoutError::Disconnected));
         assert!(!forward.is_running());
         assert_eq!(
-            Forward::start(&["sh", "-c", "echo no Pod >&2"], PluginInteraction::None)
+            Forward::start(&["sh", "-c", "echo no Pod >&2"], CredentialPluginInteraction::None)
                 .err()
                 .unwrap(),
             "no Pod"

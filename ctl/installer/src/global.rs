@@ -9,7 +9,7 @@ use crate::packages::with_package;
 use crate::plane::Plane;
 use crate::record::Record;
 use crate::setup::{VmInstallArgs, check_machine, own_address, show};
-use crate::stop::{InstallError, MachineState, Result};
+use crate::stop::{InstallError, MachineStateAfterError, Result};
 use crate::token::{NodeCredentials, Token};
 use crate::units::{DIAGNOSTICS, TIMER, ready};
 use crate::{HealthCheckFn, production, system};
@@ -99,7 +99,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
     let file = file(&record, &names(&record, address), record.node, &record.members);
     match start(&mut journal, arguments, &file, &record) {
         Ok(()) => {}
-        Err(why) if why.left == MachineState::NotReady => return Err(why),
+        Err(why) if why.left == MachineStateAfterError::NotReady => return Err(why),
         Err(why) => {
             journal.undo();
             record.is_global = known;

@@ -15,7 +15,7 @@ use crate::packages::with_package;
 use crate::plane::{self, Plane, Ports};
 use crate::record::Record;
 use crate::setup::{VmInstallArgs, check_machine, own_address, show};
-use crate::stop::{InstallError, MachineState, Result};
+use crate::stop::{InstallError, MachineStateAfterError, Result};
 use crate::system::{self, wait_for};
 use crate::take_over::take_over;
 use crate::token::{Kind, Token, VARIABLE};
@@ -260,7 +260,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
     let mut journal = Journal::default();
     match start(&mut journal, arguments, &record, address) {
         Ok(()) => {}
-        Err(why) if why.left == MachineState::NotReady => return Err(why),
+        Err(why) if why.left == MachineStateAfterError::NotReady => return Err(why),
         Err(why) => {
             journal.undo();
             return Err(InstallError::failed(format!(

@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
 use crate::files::STATE;
-use crate::stop::{InstallError, MachineState, Result};
+use crate::stop::{InstallError, MachineStateAfterError, Result};
 use crate::system;
 
 /// The package format of this machine.
@@ -203,7 +203,7 @@ pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<
     let done = work();
     if done
         .as_ref()
-        .is_err_and(|why| matches!(why.left, MachineState::Refused | MachineState::WrongUse))
+        .is_err_and(|why| matches!(why.left, MachineStateAfterError::Refused | MachineStateAfterError::WrongUse))
     {
         kind.remove(&kind.lock()?)?;
         remove(STATE)?;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::cluster::{ClusterView, MemberResult};
+use ursa_api::cluster::{ClusterView, MemberChangeResponse};
 use ursa_api::writes::EnrolmentToken;
-use ursa_client::AdminChange;
+use ursa_client::AdminChangeRequest;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::Error;
@@ -135,22 +135,22 @@ impl LocalClient {
 
     /// Adds a node to the group. Returns its id, its single-use token and the token's expiry time.
     pub(crate) fn add_node(&mut self, address: &str, valid_for: &str) -> Result<(u64, String, String)> {
-        let answer = self.change(&AdminChange::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
-        let node: MemberResult = typed(&answer).map_err(|why| asked(&why))?;
+        let answer = self.change(&AdminChangeRequest::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
+        let node: MemberChangeResponse = typed(&answer).map_err(|why| asked(&why))?;
         Ok((node.id, node.token.unwrap_or_default(), node.valid_until.unwrap_or_default()))
     }
 
     /// Makes a node a voter, once it has all data. Safe to repeat.
     pub(crate) fn promote_node(&mut self, id: u64) -> Result<()> {
-        self.change(&AdminChange::PromoteNode(id, None)).map(drop)
+        self.change(&AdminChangeRequest::PromoteNode(id, None)).map(drop)
     }
 
     /// Removes a node from the group permanently.
     pub(crate) fn remove_node(&mut self, id: u64) -> Result<()> {
-        self.change(&AdminChange::RemoveNode(id)).map(drop)
+        self.change(&AdminChangeRequest::RemoveNode(id)).map(drop)
     }
 
-    fn change(&mut self, change: &AdminChange) -> Result<Value> {
+    fn change(&mut self, change: &AdminChangeRequest) -> Result<Value> {
         self.0.change(change).map_err(|why| asked(&why))
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use ursa_questions::upgrade::{UpgradeOrder, UpgradeState};
+use ursa_questions::upgrade::{ProxyUpgradeCommand, UpgradeState};
 use ursa_runtime::hot_restart;
 
 use crate::packages::{Packages, copy, fresh, remove};
@@ -123,7 +123,7 @@ pub(crate) fn answer() -> Result<()> {
     BufReader::new((&socket).take(ORDER_LIMITS.1))
         .read_line(&mut line)
         .map_err(broken)?;
-    let order: UpgradeOrder = line
+    let order: ProxyUpgradeCommand = line
         .trim_end()
         .parse()
         .map_err(|()| InstallError::usage("the order is not known"))?;
@@ -135,11 +135,11 @@ pub(crate) fn answer() -> Result<()> {
     serde_json::to_writer(&socket, &state).map_err(|error| broken(error.into()))?;
     socket.shutdown(Shutdown::Both).map_err(broken)?;
     let last = match order {
-        UpgradeOrder::Upgrade(rollout) if is_due => match upgrade::upgrade_to(&Path::new(STAGED).join(BUNDLE), Otherwise::Fail) {
+        ProxyUpgradeCommand::Upgrade(rollout) if is_due => match upgrade::upgrade_to(&Path::new(STAGED).join(BUNDLE), Otherwise::Fail) {
             Ok(()) => Last::Upgraded(rollout),
             Err(why) => Last::Failed(rollout, why.to_string()),
         },
-        UpgradeOrder::GoBack(rollout) if is_due => match upgrade::return_to_previous() {
+        ProxyUpgradeCommand::GoBack(rollout) if is_due => match upgrade::return_to_previous() {
             Ok(()) => Last::WentBack(rollout),
             Err(why) => Last::Stayed(rollout, why.to_string()),
         },
@@ -151,7 +151,7 @@ pub(crate) fn answer() -> Result<()> {
 }
 
 /// Returns the machine's state, and whether it must carry the order out now.
-fn look(order: UpgradeOrder) -> Result<(UpgradeState, bool)> {
+fn look(order: ProxyUpgradeCommand) -> Result<(UpgradeState, bool)> {
     let kind = Packages::of_machine().ok_or_else(|| InstallError::refused("the package `ursa` is not installed there"))?;
     if Path::new(UNFINISHED).exists() {
         let why = "an upgrade was interrupted there: run `ursactl vm rollback`".to_owned();
@@ -167,34 +167,34 @@ fn look(order: UpgradeOrder) -> Result<(UpgradeState, bool)> {
 }
 
 fn decide(
-    order: UpgradeOrder,
+    order: ProxyUpgradeCommand,
     last: Option<Last>,
     staged: &str,
     is_installed: bool,
     is_able: std::result::Result<(), String>,
 ) -> (UpgradeState, bool) {
     let state = match (order, last, is_able) {
-        (UpgradeOrder::GoBack(rollout), Some(Last::Upgraded(own)), _) if rollout == own && is_installed => {
+        (ProxyUpgradeCommand::GoBack(rollout), Some(Last::Upgraded(own)), _) if rollout == own && is_installed => {
             return (UpgradeState::Busy("it is going back".to_owned()), true);
         }
-        (UpgradeOrder::GoBack(rollout), Some(Last::Stayed(own, why)), _)
-        | (UpgradeOrder::Upgrade(rollout), Some(Last::Failed(own, why)), _)
+        (ProxyUpgradeCommand::GoBack(rollout), Some(Last::Stayed(own, why)), _)
+        | (ProxyUpgradeCommand::Upgrade(rollout), Some(Last::Failed(own, why)), _)
             if rollout == own =>
         {
             UpgradeState::Failed(why)
         }
-        (UpgradeOrder::GoBack(_), ..) => UpgradeState::Done,
+        (ProxyUpgradeCommand::GoBack(_), ..) => UpgradeState::Done,
         // An order to upgrade may arrive late, after the order to go back.
-        (UpgradeOrder::Upgrade(rollout), Some(Last::WentBack(own)), _) if rollout == own => {
+        (ProxyUpgradeCommand::Upgrade(rollout), Some(Last::WentBack(own)), _) if rollout == own => {
             UpgradeState::Failed("it has gone back".to_owned())
         }
-        (UpgradeOrder::Upgrade(rollout), Some(Last::Upgraded(own)), _) if rollout == own && !is_installed => {
+        (ProxyUpgradeCommand::Upgrade(rollout), Some(Last::Upgraded(own)), _) if rollout == own && !is_installed => {
             UpgradeState::Failed("its administrator has rolled it back".to_owned())
         }
         (.., Err(why)) => UpgradeState::Blocked(why),
         _ if is_installed => UpgradeState::Done,
-        (UpgradeOrder::Look, ..) => UpgradeState::Outdated(staged.to_owned()),
-        (UpgradeOrder::Upgrade(_), ..) => return (UpgradeState::Busy(format!("it is switching to {staged}")), true),
+        (ProxyUpgradeCommand::Look, ..) => UpgradeState::Outdated(staged.to_owned()),
+        (ProxyUpgradeCommand::Upgrade(_), ..) => return (UpgradeState::Busy(format!("it is switching to {staged}")), true),
     };
     (state, false)
 }
@@ -206,17 +206,20 @@ mod tests {
     #[test]
     fn rollout_upgrades_a_machine_once_and_undoes_only_its_own_upgrade() {
         let acts = |order, last, is_installed| decide(order, last, "2", is_installed, Ok(())).1;
-        assert!(acts(UpgradeOrder::Upgrade(1), None, false));
-        assert!(!acts(UpgradeOrder::Look, None, false));
-        assert!(!acts(UpgradeOrder::Upgrade(1), Some(Last::Upgraded(1)), true));
+        assert!(acts(ProxyUpgradeCommand::Upgrade(1), None, false));
+        assert!(!acts(ProxyUpgradeCommand::Look, None, false));
+        assert!(!acts(ProxyUpgradeCommand::Upgrade(1), Some(Last::Upgraded(1)), true));
         for last in [Last::Failed(1, "no".to_owned()), Last::WentBack(1), Last::Upgraded(1)] {
-            assert!(!acts(UpgradeOrder::Upgrade(1), Some(last.clone()), false));
-            assert!(!acts(UpgradeOrder::GoBack(1), Some(last.clone()), false));
-            assert!(acts(UpgradeOrder::Upgrade(2), Some(last), false), "a new rollout tries again");
+            assert!(!acts(ProxyUpgradeCommand::Upgrade(1), Some(last.clone()), false));
+            assert!(!acts(ProxyUpgradeCommand::GoBack(1), Some(last.clone()), false));
+            assert!(
+                acts(ProxyUpgradeCommand::Upgrade(2), Some(last), false),
+                "a new rollout tries again"
+            );
         }
-        assert!(acts(UpgradeOrder::GoBack(1), Some(Last::Upgraded(1)), true));
-        assert!(!acts(UpgradeOrder::GoBack(2), Some(Last::Upgraded(1)), true));
-        let unable = decide(UpgradeOrder::Upgrade(1), None, "2", false, Err("cold".to_owned()));
+        assert!(acts(ProxyUpgradeCommand::GoBack(1), Some(Last::Upgraded(1)), true));
+        assert!(!acts(ProxyUpgradeCommand::GoBack(2), Some(Last::Upgraded(1)), true));
+        let unable = decide(ProxyUpgradeCommand::Upgrade(1), None, "2", false, Err("cold".to_owned()));
         assert_eq!(unable, (UpgradeState::Blocked("cold".to_owned()), false));
     }
 }

@@ -7,7 +7,7 @@ use ursa_runtime::error::ErrorChain;
 
 /// The state in which the machine was left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MachineState {
+pub enum MachineStateAfterError {
     /// The command failed, and its changes were rolled back.
     AsBefore = 1,
     /// The command line is wrong; nothing was done.
@@ -21,7 +21,7 @@ pub enum MachineState {
 /// An error message with advice, and the state in which the machine was left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallError {
-    pub left: MachineState,
+    pub left: MachineStateAfterError,
     message: String,
 }
 
@@ -29,22 +29,22 @@ pub(crate) type Result<T> = std::result::Result<T, InstallError>;
 
 impl InstallError {
     pub fn failed(message: impl Into<String>) -> Self {
-        Self::new(MachineState::AsBefore, message)
+        Self::new(MachineStateAfterError::AsBefore, message)
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(MachineState::WrongUse, message)
+        Self::new(MachineStateAfterError::WrongUse, message)
     }
 
     pub fn refused(message: impl Into<String>) -> Self {
-        Self::new(MachineState::Refused, message)
+        Self::new(MachineStateAfterError::Refused, message)
     }
 
     pub fn late(message: impl Into<String>) -> Self {
-        Self::new(MachineState::NotReady, message)
+        Self::new(MachineStateAfterError::NotReady, message)
     }
 
-    fn new(left: MachineState, message: impl Into<String>) -> Self {
+    fn new(left: MachineStateAfterError, message: impl Into<String>) -> Self {
         Self {
             left,
             message: message.into(),
@@ -59,7 +59,7 @@ impl InstallError {
     /// Marks the error as one that occurred before anything was changed.
     #[must_use]
     pub fn before_any_change(mut self) -> Self {
-        self.left = MachineState::Refused;
+        self.left = MachineStateAfterError::Refused;
         self
     }
 }

@@ -12,7 +12,7 @@ use crate::configuration::{self, ca_file, first, names, redirection};
 use crate::files::{CONFIGURATION, File, Journal, Reader, STATE, WORKLOADS};
 use crate::plane::Plane;
 use crate::record::{MAX_WORKLOADS, Record, Redirection, Workload};
-use crate::stop::{InstallError, MachineState, Result};
+use crate::stop::{InstallError, MachineStateAfterError, Result};
 use crate::system::{self, PROGRAMS, answers, wait_for};
 use crate::units::{INGRESS, TIMER, ready};
 
@@ -220,7 +220,7 @@ pub(crate) fn join(record: &mut Record, workload: Workload, credentials: Credent
     });
     match started {
         Ok(()) => {}
-        Err(why) if why.left == MachineState::NotReady => return Err(why),
+        Err(why) if why.left == MachineStateAfterError::NotReady => return Err(why),
         Err(why) => {
             record.workloads.clone_from(&before);
             let _ = std::fs::remove_file(names(&workload).path);
@@ -423,7 +423,7 @@ mod tests {
         assert_eq!(choose(&record, "web", "default", &same, false), Ok(web));
         assert_eq!(
             choose(&record, "job", "default", &same, false).unwrap_err().left,
-            MachineState::WrongUse
+            MachineStateAfterError::WrongUse
         );
         let job = ServiceArgs { only_calls: true, ..same };
         assert_eq!(choose(&record, "job", "default", &job, false).unwrap().ports, Vec::<u16>::new());
@@ -438,7 +438,7 @@ mod tests {
         for name in ["", "Web", "1a", "a-", "a/b", "zone-ingress", &"w".repeat(64)] {
             assert_eq!(
                 choose(&record, name, "default", &service(80), false).unwrap_err().left,
-                MachineState::WrongUse,
+                MachineStateAfterError::WrongUse,
                 "{name}"
             );
         }
@@ -447,7 +447,7 @@ mod tests {
             .push(choose(&record, "web", "default", &service(8080), false).unwrap());
         assert_eq!(
             choose(&record, "api", "default", &service(8080), false).unwrap_err().left,
-            MachineState::Refused
+            MachineStateAfterError::Refused
         );
         assert_eq!(choose(&record, "api", "default", &service(80), false).unwrap().slot, 1);
         record.workloads[0].redirection = Redirection::Kept;

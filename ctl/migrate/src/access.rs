@@ -164,7 +164,7 @@ fn split(mut rule: PermissionConf) -> Vec<PermissionConf> {
 
 /// A possible call between two proxies, and whether it gets in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PossibleCall {
+pub struct CallAccessDecision {
     pub caller: String,
     pub server: String,
     pub port: u16,
@@ -180,7 +180,7 @@ pub struct PossibleCall {
 ///
 /// # Errors
 /// Ursa would refuse one of these permissions.
-pub fn calls(mesh: &KumaMeshInput, converted: &[ConvertedResource]) -> Result<Vec<PossibleCall>, String> {
+pub fn calls(mesh: &KumaMeshInput, converted: &[ConvertedResource]) -> Result<Vec<CallAccessDecision>, String> {
     let before = KumaAccess::new(mesh, &mut ConversionOutput::default());
     let is_open = matches!(mesh.mtls, KumaMtlsMode::Off);
     let mut calls = Vec::new();
@@ -194,7 +194,7 @@ pub fn calls(mesh: &KumaMeshInput, converted: &[ConvertedResource]) -> Result<Ve
         let Some(server) = port.proxy else { continue };
         let admitted = after.admitted();
         for (place, caller) in before.callers.all.iter().enumerate() {
-            calls.extend(caller.proxies.iter().map(|proxy| PossibleCall {
+            calls.extend(caller.proxies.iter().map(|proxy| CallAccessDecision {
                 caller: mesh.proxies[*proxy].name.clone(),
                 server: mesh.proxies[server].name.clone(),
                 port: port.number,

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use ursa_backend::validation::{CandidateResource, earlier};
+use ursa_backend::validation::{ResourceToValidate, earlier};
 use ursa_model::{Kind, KindScope, labels, name::check_resource_name};
 
 use crate::{
@@ -161,7 +161,7 @@ fn report_lost_filter(id: DocumentId, spec: &Value, out: &mut ConversionOutput) 
 fn validate(new: &ConvertedResource) -> Result<Vec<String>> {
     check_resource_name(&new.name).map_err(|why| format!("name: {why}"))?;
     let parsed = new.kind.written(&new.spec).map_err(|found| found.to_string())?;
-    let candidate = CandidateResource {
+    let candidate = ResourceToValidate {
         kind: new.kind,
         mesh: &new.mesh,
         name: &new.name,

@@ -5,7 +5,7 @@ use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::Secret;
 use ursa_ctl_client::contexts::{ContextStore, SavedContext};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_ctl_client::forward::ClusterPort;
+use ursa_ctl_client::forward::PortForwardTarget;
 
 use super::helm::Release;
 use super::kubectl::{Cluster, Object, contexts};
@@ -42,7 +42,7 @@ pub(crate) fn context_of(cluster: &Cluster) -> Result<SavedContext> {
         addresses: vec![format!("{}.{namespace}.svc:{PORT}", set.name())],
         ca: entry(&secret, "ca.crt"),
         token: entry(&secret, "token").trim().to_owned(),
-        forward: Some(ClusterPort {
+        forward: Some(PortForwardTarget {
             context: context.clone(),
             namespace: namespace.to_owned(),
             object: format!("service/{}", set.name()),
@@ -67,7 +67,7 @@ fn context_of_deployment(cluster: &Cluster, plane: &Deployment, ca_secret: &str)
         addresses: vec![format!("{}.{namespace}.svc:{PORT}", plane.name())],
         ca: read(ca_secret, "ca.crt")?,
         token: read("admin-user-token", "value")?.trim().to_owned(),
-        forward: Some(ClusterPort {
+        forward: Some(PortForwardTarget {
             context: cluster.context.clone(),
             namespace: namespace.to_owned(),
             object: format!("service/{}", plane.name()),

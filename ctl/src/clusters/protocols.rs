@@ -16,7 +16,7 @@ use ursa_diagnosis::{listed, why::counters::EnvoyCounters};
 use ursa_model::kind::dataplane::Dataplane;
 use ursa_model::kind::mesh_service::{MeshService, TargetPort};
 use ursa_model::labels::{K8S_NAMESPACE, WORKLOAD_NAME, ZONE};
-use ursa_model::port_protocol::{self, ANNOTATION, PortDeclaration, ProtocolFields, TCP, declare_command};
+use ursa_model::port_protocol::{self, ANNOTATION, PortProtocolDeclaration, PortProtocolFields, TCP, declare_command};
 use ursa_model::{Kri, Labels};
 use ursa_runtime::lease::Deadline;
 use ursa_traffic::{Reason, outcome::INBOUND, picture::TrafficSummary};
@@ -40,7 +40,7 @@ const SUCCESSES_PER_ERROR: u64 = 10;
 #[derive(Clone, Debug)]
 struct NamedPort {
     /// The declaration that makes the port TCP.
-    correction: PortDeclaration,
+    correction: PortProtocolDeclaration,
     name: String,
     target: TargetPort,
     selector: Labels,
@@ -55,13 +55,13 @@ pub(crate) struct Ports {
     namespace: String,
     named: Vec<NamedPort>,
     /// The ports that stay TCP, although no name or number says that they are.
-    undeclared: Vec<PortDeclaration>,
+    undeclared: Vec<PortProtocolDeclaration>,
 }
 
-fn fields<'a>(service: &Service, port: &'a ServicePort) -> ProtocolFields<'a> {
+fn fields<'a>(service: &Service, port: &'a ServicePort) -> PortProtocolFields<'a> {
     let annotations = service.metadata.annotations.as_ref();
     let annotation = annotations.and_then(|all| all.get(&format!("{}{ANNOTATION}", port.port)));
-    ProtocolFields {
+    PortProtocolFields {
         number: port.port.unsigned_abs(),
         name: port.name.as_deref().unwrap_or_default(),
         target: match &port.target_port {
@@ -180,7 +180,7 @@ impl Ports {
                 .filter(|port| port.protocol.as_deref().is_none_or(|one| one == "TCP"));
             let all = Vec::from_iter(ports.map(|port| fields(service, port)));
             for port in all.iter().filter(|port| port.declared.is_none()) {
-                let declaration = |protocol| PortDeclaration {
+                let declaration = |protocol| PortProtocolDeclaration {
                     service: service.metadata.name.clone().unwrap_or_default(),
                     port: port.number,
                     protocol,
@@ -206,8 +206,8 @@ impl Ports {
     }
 
     /// Returns the titles of some ports, and the command that declares them.
-    fn describe(&self, ports: &[PortDeclaration]) -> (String, String) {
-        let titles = listed(ports.iter().map(PortDeclaration::title));
+    fn describe(&self, ports: &[PortProtocolDeclaration]) -> (String, String) {
+        let titles = listed(ports.iter().map(PortProtocolDeclaration::title));
         (titles, declare_command(&self.kubectl, &self.namespace, ports))
     }
 

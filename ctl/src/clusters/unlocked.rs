@@ -188,7 +188,7 @@ pub(crate) fn write(client: &mut BlockingClient, resources: &[Value], timeout: D
 
 /// Returns the names of the connected zones.
 pub(crate) fn online_zones(client: &mut BlockingClient) -> Result<BTreeSet<String>> {
-    let applied: ursa_api::applied::ZonesApplied = client.read_as("/zones/_applied")?;
+    let applied: ursa_api::applied::ZoneSyncStateList = client.read_as("/zones/_applied")?;
     Ok(applied.zones.into_iter().filter(|zone| zone.online).map(|zone| zone.name).collect())
 }
 

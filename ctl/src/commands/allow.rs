@@ -4,9 +4,9 @@ use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
-use ursa_diagnosis::why::pair::PairPermissions;
+use ursa_diagnosis::why::pair::CallerServicePermissions;
 
-use super::pair::{self, PairChange, PairFlags};
+use super::pair::{self, AllowDenyFlags, PairChange};
 use crate::clusters::kubectl::{Cluster, Object};
 use crate::clusters::workload::{KINDS, Workload};
 use crate::terminal::{note, warn};
@@ -21,11 +21,11 @@ pub struct AllowArgs {
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
     #[command(flatten)]
-    pub flags: PairFlags,
+    pub flags: AllowDenyFlags,
 }
 
 impl AllowArgs {
-    fn policies(&self, client: &mut BlockingClient, mesh: &str, caller: &str, not_running: bool) -> Result<PairPermissions> {
+    fn policies(&self, client: &mut BlockingClient, mesh: &str, caller: &str, not_running: bool) -> Result<CallerServicePermissions> {
         pair::policies(
             client,
             mesh,
@@ -35,12 +35,17 @@ impl AllowArgs {
     }
 
     /// Returns the permissions for a workload that has no Pod now, such as a CronJob. Returns `None` if no known cluster has it.
-    fn policies_of_idle(&self, client: &mut BlockingClient, mesh: &str, context: &SavedContext) -> Result<Option<PairPermissions>> {
+    fn policies_of_idle(
+        &self,
+        client: &mut BlockingClient,
+        mesh: &str,
+        context: &SavedContext,
+    ) -> Result<Option<CallerServicePermissions>> {
         let (named_zone, caller) = self.caller.split_once('/').unwrap_or(("", &self.caller));
         let Some((name, namespace)) = caller.rsplit_once('.') else {
             return Ok(None);
         };
-        let mut found: Option<PairPermissions> = None;
+        let mut found: Option<CallerServicePermissions> = None;
         for (zone, cluster) in context
             .clusters
             .iter()

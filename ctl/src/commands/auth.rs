@@ -1,7 +1,7 @@
 //! `ursactl auth`: shows the user's identity and permissions. The subcommands follow kubectl's.
 use clap::{Args, Subcommand};
 use serde_json::Value;
-use ursa_api::index::{MyAccess, WhoAmI};
+use ursa_api::index::{CurrentUserAccess, WhoAmI};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
@@ -71,7 +71,7 @@ struct Rule {
 }
 
 /// Parses the response of `/who-am-i/access`, with its rules apart.
-fn read_access(mut answer: Value) -> Result<(MyAccess, Vec<Rule>)> {
+fn read_access(mut answer: Value) -> Result<(CurrentUserAccess, Vec<Rule>)> {
     let rules = answer.get_mut("rules").map(|rules| typed(&rules.take())).transpose()?;
     Ok((typed(&answer)?, rules.unwrap_or_default()))
 }

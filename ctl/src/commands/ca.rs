@@ -8,7 +8,7 @@ use ursa_api::authorities::{CaRotationView, MeshCaStatus, RotationBlockers};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::kind::ca_rotation::CaRotationStep;
-use ursa_questions::survey::IdentityAuthority;
+use ursa_questions::survey::IdentityCaStatus;
 
 use super::apply::warnings;
 use crate::access::MeshArgs;
@@ -150,7 +150,7 @@ impl CaStatusArgs {
     }
 }
 
-fn details(facts: &IdentityAuthority) -> String {
+fn details(facts: &IdentityCaStatus) -> String {
     let old = Some(facts.old_certificates).filter(|old| *old > 0);
     let parts = [
         facts.problem.clone(),

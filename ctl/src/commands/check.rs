@@ -11,14 +11,16 @@ use std::path::Path;
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_api::{applied::ZonesApplied, cluster::ClusterView, deletions::DeletionList, events::EventBody, in_effect::PropagationStatus};
+use ursa_api::{
+    applied::ZoneSyncStateList, cluster::ClusterView, deletions::PendingDeletionList, events::EventBody, in_effect::PropagationStatus,
+};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::check::{self, HealthReport, limits, of_events, plane, retries};
 use ursa_diagnosis::health::NamedHealth;
 use ursa_diagnosis::{CheckFinding, CheckStatus};
-use ursa_runtime::clock::{ClockError, now_ms};
+use ursa_runtime::clock::{ClockSkew, now_ms};
 
 use super::why::Form;
 use crate::access::ConnectionArgs;
@@ -128,9 +130,9 @@ struct Facts {
     /// such checks.
     health: Option<HealthReport>,
     cluster: Option<ClusterView>,
-    applied: Option<ZonesApplied>,
+    applied: Option<ZoneSyncStateList>,
     in_effect: Option<PropagationStatus>,
-    deletions: Option<DeletionList>,
+    deletions: Option<PendingDeletionList>,
     /// The events in the responses, by path.
     events: BTreeMap<&'static str, Vec<EventBody>>,
     /// Each node's address, with the error if it does not respond.
@@ -142,7 +144,7 @@ struct Facts {
     access: ConnectionArgs,
     now: Option<OffsetDateTime>,
     /// The offset of this machine's clock from the control plane's. `None` if it is unknown or too small to matter.
-    own_clock: Option<ClockError>,
+    own_clock: Option<ClockSkew>,
 }
 
 impl Facts {
@@ -178,9 +180,9 @@ impl Facts {
         }
         let facts = Self::of(answers)?;
         let theirs = facts.cluster.as_ref().map(|cluster| cluster.clock_ms).filter(|clock| *clock > 0);
-        let their_clock = theirs.and_then(|theirs| ClockError::of_peer(theirs, began, now_ms()));
+        let their_clock = theirs.and_then(|theirs| ClockSkew::of_peer(theirs, began, now_ms()));
         Ok(Self {
-            own_clock: their_clock.map(ClockError::reversed),
+            own_clock: their_clock.map(ClockSkew::reversed),
             nodes,
             unread,
             context,

@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use time::OffsetDateTime;
-use ursa_api::cluster::{ClusterView, MemberResult};
-use ursa_client::AdminChange;
+use ursa_api::cluster::{ClusterView, MemberChangeResponse};
+use ursa_client::AdminChangeRequest;
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 
@@ -105,12 +105,12 @@ impl ClusterCommand {
             }
             Self::Add { id, at, valid_for, access } => {
                 let valid_for = format!("{}s", valid_for.as_secs());
-                (access, AdminChange::AddNode(*id, at.clone(), valid_for))
+                (access, AdminChangeRequest::AddNode(*id, at.clone(), valid_for))
             }
-            Self::Promote { id, instead_of, access } => (access, AdminChange::PromoteNode(*id, *instead_of)),
-            Self::Remove { id, access, .. } => (access, AdminChange::RemoveNode(*id)),
-            Self::Move { id, at, access } => (access, AdminChange::MoveNode(*id, at.clone())),
-            Self::Transfer { to, access } => (access, AdminChange::TransferLead(*to)),
+            Self::Promote { id, instead_of, access } => (access, AdminChangeRequest::PromoteNode(*id, *instead_of)),
+            Self::Remove { id, access, .. } => (access, AdminChangeRequest::RemoveNode(*id)),
+            Self::Move { id, at, access } => (access, AdminChangeRequest::MoveNode(*id, at.clone())),
+            Self::Transfer { to, access } => (access, AdminChangeRequest::TransferLead(*to)),
         };
         let mut client = access.open()?;
         if let Self::Remove { id, yes: false, .. } = self
@@ -119,7 +119,7 @@ impl ClusterCommand {
             return Ok(());
         }
         let answer = client.change(&change)?;
-        if let Some(token) = &typed::<MemberResult>(&answer)?.token {
+        if let Some(token) = &typed::<MemberChangeResponse>(&answer)?.token {
             print(&format!("{}\n", line(token)))?;
         }
         note(&change.told(&answer));

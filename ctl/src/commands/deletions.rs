@@ -1,8 +1,8 @@
 //! `ursactl zone deletions`: shows the resources that a zone or the global control plane no longer had when it reconnected. Their deletion
 //! is pending, and an administrator can confirm or cancel it.
 use clap::Args;
-use ursa_api::deletions::{DeletionList, PendingDeletionsView};
-use ursa_client::AdminChange;
+use ursa_api::deletions::{PendingDeletionList, PendingDeletionsView};
+use ursa_client::AdminChangeRequest;
 use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 
@@ -17,7 +17,7 @@ mod held;
 const GLOBAL: &str = "global";
 
 #[derive(Args, Clone, Debug)]
-pub struct DeletionsArgs {
+pub struct PendingDeletionsArgs {
     /// The zone whose resources are missing, or `global` for the resources that the global control plane lacks and zones still hold
     #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true"), ("restore", "true")]))]
     zone: Option<String>,
@@ -46,7 +46,7 @@ pub struct DeletionsArgs {
     pub access: ConnectionArgs,
 }
 
-impl DeletionsArgs {
+impl PendingDeletionsArgs {
     pub fn run(&self) -> Result<()> {
         let (zone, holder) = (self.zone.clone().unwrap_or_default(), self.holder.as_deref());
         if holder.is_some() && zone != GLOBAL {
@@ -62,8 +62,8 @@ impl DeletionsArgs {
             return held::restore(&mut client, holder, self.dry_run);
         }
         let change = match (self.confirm, self.keep) {
-            (true, _) => AdminChange::ConfirmDeletions(zone.clone(), self.kind.clone()),
-            (_, true) => AdminChange::CancelDeletions(zone.clone()),
+            (true, _) => AdminChangeRequest::ConfirmDeletions(zone.clone(), self.kind.clone()),
+            (_, true) => AdminChangeRequest::CancelDeletions(zone.clone()),
             _ => return self.list(&mut client),
         };
         if holder.is_some() || (zone == GLOBAL && held::is_for_zones(&mut client)?) {
@@ -75,7 +75,7 @@ impl DeletionsArgs {
     }
 
     fn list(&self, client: &mut BlockingClient) -> Result<()> {
-        let answer: DeletionList = client.read_as("/held-removals")?;
+        let answer: PendingDeletionList = client.read_as("/held-removals")?;
         let mut table = Table::new(["ZONE", "TYPE", "COUNT", "MISSING FOR", "DELETED", "NAMES"]).with_text();
         let is_wanted = |item: &&PendingDeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
         for item in answer.items.iter().filter(is_wanted) {

@@ -7,7 +7,7 @@ use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 
-use super::pair::{self, PairChange, PairFlags};
+use super::pair::{self, AllowDenyFlags, PairChange};
 use crate::terminal::{line, note, print_step, warn};
 use crate::wait::Until;
 
@@ -26,7 +26,7 @@ pub struct DenyArgs {
     #[arg(long, conflicts_with = "force")]
     lift: bool,
     #[command(flatten)]
-    pub flags: PairFlags,
+    pub flags: AllowDenyFlags,
 }
 
 impl DenyArgs {

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::Value;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::Kind;
-use ursa_model::labels::table::{self, LabelOrAnnotation, LabelWriter};
+use ursa_model::labels::table::{self, LabelOrAnnotation, LabelOwner};
 use ursa_model::read::{nearest, unknown_field};
 use ursa_model::schema::{CHOICES, DURATION};
 
@@ -103,8 +103,7 @@ impl Field {
             let keys = table::all()
                 .iter()
                 .filter(|key| key.form == LabelOrAnnotation::Label && key.is_for(self.kind));
-            let shown =
-                keys.filter(|key| key.writer == LabelWriter::User || (key.writer == LabelWriter::Computed && !self.path.is_empty()));
+            let shown = keys.filter(|key| key.writer == LabelOwner::User || (key.writer == LabelOwner::Computed && !self.path.is_empty()));
             let entries = shown.map(|key| format!("  {}\n{}", key.name, indented(&key.description(), width)));
             out += &format!("\nLABELS:\n{}", Vec::from_iter(entries).join("\n"));
         }

@@ -19,7 +19,7 @@ use serde_json::json;
 use ursa_api::index::ApiIndex;
 use ursa_ctl_client::client::{runtime, tls_config};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_ctl_client::forward::ClusterPort;
+use ursa_ctl_client::forward::PortForwardTarget;
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, TaskGroup, serve};
@@ -52,7 +52,7 @@ struct Forwarder {
     /// The `host:port` of each node.
     nodes: Vec<String>,
     /// The port in a cluster that takes the place of the nodes.
-    forward: Option<ClusterPort>,
+    forward: Option<PortForwardTarget>,
     /// Index of the node that responded last. It is tried first.
     best: AtomicUsize,
     /// The user's token as an `Authorization` header. `None` for anonymous access.
@@ -209,7 +209,7 @@ impl Forwarder {
         let local = self
             .forward
             .as_ref()
-            .map(ClusterPort::local_address)
+            .map(PortForwardTarget::local_address)
             .transpose()
             .map_err(|error| error.to_string())?;
         let node = local.as_ref().or(self.nodes.get(place)).map_or("", String::as_str);

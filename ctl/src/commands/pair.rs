@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use ursa_api::writes::ChangesetResult;
 use ursa_ctl_client::client::{ApiResponse, BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_diagnosis::{listed, why::pair::PairPermissions};
+use ursa_diagnosis::{listed, why::pair::CallerServicePermissions};
 use ursa_model::Kind;
 
 use crate::access::MeshArgs;
@@ -18,7 +18,7 @@ use crate::wait::{Scope, Until, Wait};
 
 /// The flags of `allow` and `deny`.
 #[derive(Args, Clone, Debug)]
-pub struct PairFlags {
+pub struct AllowDenyFlags {
     /// Include the zones in which the caller does not run now. Name a Pod that runs nowhere as SERVICEACCOUNT.NAMESPACE
     #[arg(long)]
     pub not_running: bool,
@@ -32,7 +32,7 @@ pub struct PairFlags {
 }
 
 /// Asks the control plane for the policies of a caller. `names` has the caller, and the service unless all are meant.
-pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], query: &str) -> Result<PairPermissions> {
+pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], query: &str) -> Result<CallerServicePermissions> {
     let of_mesh = format!("/meshes/{}", part(mesh));
     let names = Vec::from_iter(names.iter().map(|name| part(name))).join("/");
     let answer = client
@@ -48,7 +48,7 @@ pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], 
 }
 
 /// Returns the sentence about the other workloads that have the caller's identity, if there are any.
-pub(crate) fn shared_identity(found: &PairPermissions, caller: &str) -> Option<String> {
+pub(crate) fn shared_identity(found: &CallerServicePermissions, caller: &str) -> Option<String> {
     let others = listed(&found.same_identity);
     (!others.is_empty()).then(|| {
         format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount")
@@ -91,7 +91,7 @@ impl PairChange<'_> {
     }
 
     /// Waits until the change is in effect. `until` applies unless `--wait` says otherwise.
-    pub(crate) fn wait(&self, client: &mut BlockingClient, written: &ApiResponse, flags: &PairFlags, until: Until) -> Result<()> {
+    pub(crate) fn wait(&self, client: &mut BlockingClient, written: &ApiResponse, flags: &AllowDenyFlags, until: Until) -> Result<()> {
         let wait = Wait {
             wait: flags.wait.wait.or(Some(until)),
             ..flags.wait

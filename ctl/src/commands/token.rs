@@ -4,7 +4,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use ursa_api::{applied::ZonesApplied, tokens::TokenKind};
+use ursa_api::{applied::ZoneSyncStateList, tokens::TokenKind};
 use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::labels::ZONE;
@@ -110,7 +110,7 @@ impl TokenCommand {
                 let tags = tags(&Vec::from_iter(zones.chain(dataplane.tag.clone())))?;
                 let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags});
                 issue(&mut client, "dataplane", &body, dataplane.valid_for)?;
-                let Ok(ZonesApplied { zones: known, .. }) = client.read_as("/zones/_applied") else {
+                let Ok(ZoneSyncStateList { zones: known, .. }) = client.read_as("/zones/_applied") else {
                     return Ok(());
                 };
                 for zone in dataplane.zone.iter().filter(|zone| known.iter().all(|one| one.name != **zone)) {

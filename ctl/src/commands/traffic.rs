@@ -9,7 +9,7 @@ use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::incident::{IncidentCauseKind, IncidentList, TrafficIncident};
 use ursa_diagnosis::services::ServiceHealthList;
 use ursa_model::read::nearest;
-use ursa_traffic::picture::{AcceptedCalls, EdgeFigures, MissingZone, TrafficFigures, TrafficSummary, ZoneFigures};
+use ursa_traffic::picture::{BaselineAcceptanceResponse, EdgeTrafficStats, MissingZone, TrafficStats, TrafficSummary, ZoneTrafficStats};
 use ursa_traffic::{alarms::percent, edge::OUTSIDE, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
 
 use crate::access::MeshArgs;
@@ -211,7 +211,7 @@ impl Accept {
             ));
         }
         let path = format!("/meshes/{}/_accept-calls/{}", part(&mesh), part(name));
-        let accepted: AcceptedCalls = typed(&client.call(hyper::Method::POST, &path, None)?.body)?;
+        let accepted: BaselineAcceptanceResponse = typed(&client.call(hyper::Method::POST, &path, None)?.body)?;
         if let Some(MissingZone { zone, reason, .. }) = accepted.missing.first() {
             let done = accepted.zones.len();
             let all = done + accepted.missing.len();
@@ -269,7 +269,7 @@ fn shown(picture: &Value, alarms: &Value, limit: usize, paint: Paint) -> Result<
 
 /// Formats the connections to at most `limit` hosts outside of the mesh, or else to Pods in plain text, the worst first. Empty if
 /// there are none.
-fn hosts(edges: &[EdgeFigures], are_pods: bool, limit: usize, paint: Paint) -> String {
+fn hosts(edges: &[EdgeTrafficStats], are_pods: bool, limit: usize, paint: Paint) -> String {
     let mut hosts = Vec::from_iter(edges.iter().flat_map(|one| one.hosts.iter().map(|host| (&one.edge.from, host))));
     hosts.retain(|(_, host)| host.pod().is_some() == are_pods);
     if hosts.is_empty() {
@@ -302,13 +302,13 @@ pub(super) fn more(all: usize, shown: usize) -> String {
 }
 
 /// Formats the calls and bytes from each zone to each other zone. Empty if no call has left its zone.
-fn between_zones(zones: &[ZoneFigures], paint: Paint) -> String {
+fn between_zones(zones: &[ZoneTrafficStats], paint: Paint) -> String {
     let crossing = Vec::from_iter(zones.iter().filter(|pair| !pair.to.is_empty() && pair.from != pair.to));
     if crossing.is_empty() {
         return String::new();
     }
     let mut table = Table::new(["FROM ZONE", "TO ZONE", "CALLS/S", "SENT", "RECEIVED"]);
-    for ZoneFigures { from, to, figures } in crossing {
+    for ZoneTrafficStats { from, to, figures } in crossing {
         table.row(
             [
                 from.clone(),
@@ -381,7 +381,7 @@ fn sentence(incident: &TrafficIncident, paint: Paint) -> String {
     )
 }
 
-fn rate(figures: &TrafficFigures) -> String {
+fn rate(figures: &TrafficStats) -> String {
     match figures.calls_per_second {
         rate if rate < 10.0 => format!("{rate:.1}"),
         rate => format!("{rate:.0}"),
@@ -392,7 +392,7 @@ fn rate(figures: &TrafficFigures) -> String {
 pub(super) const FIGURES: [&str; 8] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "RETRIES", "WHY"];
 
 /// Formats the statistics of one caller-service pair, or of one time interval, as table cells.
-pub(super) fn figures(of: &TrafficFigures) -> [Cell; 8] {
+pub(super) fn figures(of: &TrafficStats) -> [Cell; 8] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),
         false => Cell::from(percent(share)),
@@ -415,7 +415,7 @@ pub(super) fn figures(of: &TrafficFigures) -> [Cell; 8] {
 }
 
 /// Names the called service. Adds the zones that answered, unless that is only the zone in its name.
-fn called(EdgeFigures { edge, zones, .. }: &EdgeFigures) -> String {
+fn called(EdgeTrafficStats { edge, zones, .. }: &EdgeTrafficStats) -> String {
     let answered = zones.iter().map(|(zone, tries)| (zone, tries.calls.saturating_sub(tries.failed)));
     let answered = Vec::from_iter(answered.filter(|(_, calls)| *calls > 0));
     let all: u64 = answered.iter().map(|(_, calls)| calls).sum();
@@ -428,9 +428,9 @@ fn called(EdgeFigures { edge, zones, .. }: &EdgeFigures) -> String {
     format!("{} (answered in {zones})", edge.to)
 }
 
-fn table(edges: &[EdgeFigures]) -> Table {
+fn table(edges: &[EdgeTrafficStats]) -> Table {
     let mut table = Table::new(["FROM", "TO"].into_iter().chain(FIGURES)).with_text();
-    for one @ EdgeFigures { edge, figures: own, .. } in edges {
+    for one @ EdgeTrafficStats { edge, figures: own, .. } in edges {
         let ends = [format!("{} in {}", edge.from, edge.from.zone), called(one)];
         table.row(ends.into_iter().map(Cell::from).chain(figures(own)));
     }
@@ -449,7 +449,7 @@ mod tests {
     #[test]
     fn bytes_are_shown_for_calls_that_leave_their_zone() {
         let pair = |to: &str| json!({"from": "east", "to": to, "callsPerSecond": 2.0, "sentBytes": 999, "receivedBytes": 12_340_000});
-        let shown = |pairs: Value| between_zones(&typed::<Vec<ZoneFigures>>(&pairs).unwrap(), Paint(false));
+        let shown = |pairs: Value| between_zones(&typed::<Vec<ZoneTrafficStats>>(&pairs).unwrap(), Paint(false));
         assert_eq!(shown(json!([pair("east"), pair("")])), "");
         let words = shown(json!([pair("east"), pair("west")]))
             .split_whitespace()

@@ -3,7 +3,7 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_diagnosis::why::{CallPrognosis, ExplanationBody};
+use ursa_diagnosis::why::{ExplanationBody, PredictedCallOutcome};
 use ursa_diagnosis::{CheckFinding, CheckStatus};
 
 use crate::access::MeshArgs;
@@ -78,10 +78,10 @@ fn by_zone(caller: &str, mut ask: impl FnMut(&str) -> Result<Value>) -> Result<V
         answers.push(answer_for(&format!("{zone}/{caller}"), zone)?);
     }
     let worst_first = [
-        CallPrognosis::Fails,
-        CallPrognosis::MayFail,
-        CallPrognosis::Unknown,
-        CallPrognosis::Works,
+        PredictedCallOutcome::Fails,
+        PredictedCallOutcome::MayFail,
+        PredictedCallOutcome::Unknown,
+        PredictedCallOutcome::Works,
     ];
     answers.sort_by_key(|one| {
         (
@@ -135,9 +135,9 @@ fn text(answer: &ExplanationBody) -> Result<String> {
         false => answer.clone(),
     };
     let colour = match answer.outcome {
-        CallPrognosis::Works => Colour::Green,
-        CallPrognosis::MayFail | CallPrognosis::Unknown => Colour::Yellow,
-        CallPrognosis::Fails => Colour::Red,
+        PredictedCallOutcome::Works => Colour::Green,
+        PredictedCallOutcome::MayFail | PredictedCallOutcome::Unknown => Colour::Yellow,
+        PredictedCallOutcome::Fails => Colour::Red,
     };
     let mut out = paint.paint(colour, &line(&answer.headline)) + "\n\n";
     answer.steps.sort_by_key(|step| std::cmp::Reverse(step.verdict));
@@ -163,8 +163,8 @@ pub(crate) fn verdicts(client: &mut BlockingClient, mesh: &str, caller: &str, se
         let failed = answer.steps.iter().find(|step| step.verdict == CheckStatus::Failed);
         Some(match (failed, answer.headline.split_once(": "), answer.outcome) {
             (Some(step), ..) => format!("no: {}", step.message),
-            (_, Some((_, reason)), CallPrognosis::MayFail) => format!("partly: {reason}"),
-            (_, Some((_, reason)), CallPrognosis::Unknown) => format!("not known: {reason}"),
+            (_, Some((_, reason)), PredictedCallOutcome::MayFail) => format!("partly: {reason}"),
+            (_, Some((_, reason)), PredictedCallOutcome::Unknown) => format!("not known: {reason}"),
             _ => "yes".to_owned(),
         })
     };

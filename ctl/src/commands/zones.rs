@@ -4,14 +4,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_api::applied::{ZoneSyncState, ZonesApplied};
+use ursa_api::applied::{ZoneSyncState, ZoneSyncStateList};
 use ursa_api::{lists::ItemList, writes::EnrolmentToken};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{FailureExitCode, Result};
 use ursa_diagnosis::health::HealthState;
 use ursa_rollout::drain;
 
-use super::deletions::DeletionsArgs;
+use super::deletions::PendingDeletionsArgs;
 use super::drain::{DrainArgs, DrainStatusArgs, DrainStepArgs};
 use crate::access::ConnectionArgs;
 use crate::durations::age;
@@ -43,7 +43,7 @@ pub enum ZoneCommand {
     DrainStatus(DrainStatusArgs),
     /// Show, confirm, cancel or undo pending deletions. If a zone or the global control plane reconnects without some of its resources, the other
     /// side waits before it deletes its copies
-    Deletions(DeletionsArgs),
+    Deletions(PendingDeletionsArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -127,7 +127,7 @@ impl ZonesArgs {
         // Only Ursa's global control plane has this route.
         let applied = match client.read_as("/zones/_applied") {
             Ok(applied) => applied,
-            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => ZonesApplied::default(),
+            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => ZoneSyncStateList::default(),
             Err(error) => return Err(error),
         };
         let drains: Vec<drain::DrainStatus> = match client.get("/zones/_drains") {
@@ -139,7 +139,7 @@ impl ZonesArgs {
     }
 }
 
-fn table(zones: &[Value], applied: &ZonesApplied, drains: &[drain::DrainStatus]) -> Table {
+fn table(zones: &[Value], applied: &ZoneSyncStateList, drains: &[drain::DrainStatus]) -> Table {
     let mut table = Table::new(["NAME", "STATUS", "DRAINED", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
     for zone in zones {
         let overview = Overview::of(zone);

@@ -2,7 +2,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use ursa_ctl_client::contexts::ContextStore;
-use ursa_ctl_client::forward::ClusterPort;
+use ursa_ctl_client::forward::PortForwardTarget;
 
 use crate::bed::CtlFixture;
 
@@ -31,7 +31,7 @@ fn behind_kubectl() -> (CtlFixture, String) {
     std::fs::set_permissions(bed.file("kubectl", KUBECTL), PermissionsExt::from_mode(0o755)).unwrap();
     let mut saved = ContextStore::read(Some(&bed.folder.path().join(".config/ursa/config.yaml"))).unwrap();
     let mut context = saved.named("test").unwrap().clone();
-    context.forward = Some(ClusterPort {
+    context.forward = Some(PortForwardTarget {
         context: "east".to_owned(),
         namespace: "ursa-system".to_owned(),
         object: "service/ursa-global".to_owned(),

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 use ursa_runtime::throttle::LogThrottle;
-use ursa_runtime::{Backoff, CancellationToken, ExitStatus, OnExit, TaskGroup, heartbeat, telemetry, version};
+use ursa_runtime::{Backoff, CancellationToken, ExitStatus, TaskExitPolicy, TaskGroup, heartbeat, telemetry, version};
 
 use super::Request;
 use super::chain::{NetworkConfigs, PLUGIN};
@@ -116,13 +116,15 @@ impl CniAgentArgs {
                 socket: self.socket.clone(),
             };
             let tasks = &agent.tasks;
-            tasks.spawn("plugin", OnExit::Shutdown, |cancel| agent.clone().answer_plugin(listener, cancel));
-            tasks.spawn("chain", OnExit::Shutdown, |cancel| keep_chained(configs, cancel));
+            tasks.spawn("plugin", TaskExitPolicy::Shutdown, |cancel| {
+                agent.clone().answer_plugin(listener, cancel)
+            });
+            tasks.spawn("chain", TaskExitPolicy::Shutdown, |cancel| keep_chained(configs, cancel));
         }
         let (repairing, folder) = (agent.clone(), self.netns_dir.clone());
         agent
             .tasks
-            .spawn("repair", OnExit::Shutdown, |cancel| repairing.repair(folder, cancel));
+            .spawn("repair", TaskExitPolicy::Shutdown, |cancel| repairing.repair(folder, cancel));
         Ok(agent.tasks.clone().run(SHUTDOWN_GRACE).await)
     }
 
@@ -192,7 +194,7 @@ impl Agent {
             match accepted.and_then(|(stream, _)| stream.into_std()) {
                 Ok(stream) => {
                     backoff.reset();
-                    self.tasks.spawn("pod", OnExit::Ignore, |_| self.clone().answer(stream));
+                    self.tasks.spawn("pod", TaskExitPolicy::Ignore, |_| self.clone().answer(stream));
                 }
                 Err(error) => {
                     self.warn("cannot accept a connection of the plugin", &error.to_string());
@@ -230,7 +232,7 @@ impl Agent {
                 let name = entry.file_name();
                 if is_of_pod(&name.to_string_lossy()) && self.asked.lock().insert(name.clone()) {
                     let agent = self.clone();
-                    self.tasks.spawn("pod", OnExit::Ignore, |_| async move {
+                    self.tasks.spawn("pod", TaskExitPolicy::Ignore, |_| async move {
                         agent.repair_one(entry.path()).await;
                         agent.asked.lock().remove(&name);
                     });

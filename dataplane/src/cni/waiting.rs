@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use ursa_proxy::program::CompanionContext;
 use ursa_redirect::MachineInspector;
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::{CancellationToken, OnExit, heartbeat};
+use ursa_runtime::{CancellationToken, TaskExitPolicy, heartbeat};
 
 use super::{Request, SIDECAR_SOCKET};
 
@@ -32,7 +32,7 @@ pub(crate) fn wait_for_redirection(context: &CompanionContext, pod: String, flag
         flags,
         nameservers: MachineInspector::default().nameservers(),
     };
-    context.tasks.spawn("redirection", OnExit::Ignore, |cancel| async move {
+    context.tasks.spawn("redirection", TaskExitPolicy::Ignore, |cancel| async move {
         if is_redirected().await || wait(&request, &cancel).await {
             drop(not_ready);
         }

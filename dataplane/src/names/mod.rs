@@ -24,7 +24,7 @@ use ursa_proxy::program::{CompanionContext, Error};
 use ursa_proxy::readiness::SupervisorPhase;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::throttle::LogThrottle;
-use ursa_runtime::{CancellationToken, OnExit, ReadinessGuard, heartbeat, serve};
+use ursa_runtime::{CancellationToken, ReadinessGuard, TaskExitPolicy, heartbeat, serve};
 
 mod forward;
 mod kept;
@@ -82,13 +82,13 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
         });
         for socket in sockets.udp {
             let resolver = resolver.clone();
-            context.tasks.spawn("dns-udp", OnExit::Shutdown, |cancel| {
+            context.tasks.spawn("dns-udp", TaskExitPolicy::Shutdown, |cancel| {
                 context.sockets.in_turn(cancel.clone(), resolver.udp(socket, cancel))
             });
         }
         for listener in sockets.tcp {
             let resolver = resolver.clone();
-            context.tasks.spawn("dns-tcp", OnExit::Shutdown, |cancel| {
+            context.tasks.spawn("dns-tcp", TaskExitPolicy::Shutdown, |cancel| {
                 context.sockets.in_turn(cancel.clone(), resolver.tcp(listener, cancel))
             });
         }
@@ -96,10 +96,12 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
             let newest = publisher.newest.subscribe();
             context
                 .tasks
-                .spawn("names-kept", OnExit::Ignore, |cancel| kept.follow(newest, cancel));
+                .spawn("names-kept", TaskExitPolicy::Ignore, |cancel| kept.follow(newest, cancel));
         }
         let (tasks, not_ready) = (context.tasks.clone(), context.not_ready("the names of the mesh"));
-        tasks.spawn("names", OnExit::Ignore, |cancel| follow(publisher, context, not_ready, cancel));
+        tasks.spawn("names", TaskExitPolicy::Ignore, |cancel| {
+            follow(publisher, context, not_ready, cancel)
+        });
         Ok(())
     })
 }

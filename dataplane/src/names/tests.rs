@@ -36,13 +36,13 @@ impl Nameserver {
             }
         };
         let reply_over_tcp = reply.clone();
-        tasks.spawn("nameserver", OnExit::Ignore, |_| async move {
+        tasks.spawn("nameserver", TaskExitPolicy::Ignore, |_| async move {
             let mut buffer = [0; 4096];
             while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
                 udp.send_to(&reply(&buffer[..length]), client).await.unwrap();
             }
         });
-        tasks.spawn("nameserver-tcp", OnExit::Ignore, |_| async move {
+        tasks.spawn("nameserver-tcp", TaskExitPolicy::Ignore, |_| async move {
             while let Ok((mut client, _)) = tcp.accept().await {
                 while let Some(query) = read(&mut client).await {
                     write(&mut client, &reply_over_tcp(&query)).await;
@@ -87,8 +87,8 @@ impl Site {
         });
         let (udp, tcp) = (sockets.udp.remove(0), sockets.tcp.remove(0));
         let again = resolver.clone();
-        tasks.spawn("dns-udp", OnExit::Shutdown, |cancel| again.udp(udp, cancel));
-        tasks.spawn("dns-tcp", OnExit::Shutdown, |cancel| resolver.tcp(tcp, cancel));
+        tasks.spawn("dns-udp", TaskExitPolicy::Shutdown, |cancel| again.udp(udp, cancel));
+        tasks.spawn("dns-tcp", TaskExitPolicy::Shutdown, |cancel| resolver.tcp(tcp, cancel));
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         client.connect(address).await.unwrap();
         Self {

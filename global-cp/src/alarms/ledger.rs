@@ -12,7 +12,7 @@ use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_rest::Error;
 use ursa_state::{
     StoreView, WriteOp,
-    records::{self, RecordKind, StoredRecord},
+    records::{self, InternalRecordKind, StoredRecord},
 };
 use ursa_traffic::{alarms::AlarmImpact, verdict::Assessment};
 
@@ -338,7 +338,7 @@ impl Record {
 }
 
 impl StoredRecord for Ledger {
-    const KIND: RecordKind = RecordKind::Alarms;
+    const KIND: InternalRecordKind = InternalRecordKind::Alarms;
 }
 
 impl Ledger {

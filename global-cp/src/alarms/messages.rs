@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use ursa_api::alarms::{AlarmDescription, AlarmSeverity};
 use ursa_model::Timestamp;
-use ursa_traffic::verdict::{Assessment, HealthProof};
+use ursa_traffic::verdict::{Assessment, HealthEvidence};
 
 use super::{ledger::Record, problems::ROLLBACK};
 
@@ -110,7 +110,7 @@ fn ending(record: &Record, ended: Timestamp) -> String {
         None => format!("This is over. It lasted about {minutes} min."),
         Some(
             accepted @ Assessment::Good {
-                proof: HealthProof::Accepted,
+                proof: HealthEvidence::Accepted,
             },
         ) => format!("Nothing has improved, but {accepted}."),
         Some(good @ Assessment::Good { .. }) => format!("This is over: {good}. It lasted about {minutes} min."),
@@ -131,7 +131,7 @@ fn lines(record: &Record, sent: Option<u32>) -> Option<Vec<String>> {
     let is_known = sent.is_some();
     let is_worse = record.ended.is_none() && sent < record.escalations.last().map(|last| last.version);
     let title = match (record.ended, is_known) {
-        _ if record.ending == Some(Assessment::of(HealthProof::Accepted)) => "Accepted",
+        _ if record.ending == Some(Assessment::of(HealthEvidence::Accepted)) => "Accepted",
         _ if record.ending.as_ref().is_some_and(|ending| !ending.is_good()) => "Closed without evidence",
         (None, true) if is_worse => "Worse",
         (Some(_), true) if is_event => return None,

@@ -16,9 +16,9 @@ use tokio::{
     net::{UnixListener, UnixStream},
 };
 use tracing::{info, warn};
-use ursa_client::AdminChange;
+use ursa_client::AdminChangeRequest;
 use ursa_pki::token::{ZoneClaims, visible_fault};
-use ursa_runtime::{Backoff, CancellationToken, TaskGroup, config, heartbeat, lease::Deadline, tasks::OnExit, tls::read_pem};
+use ursa_runtime::{Backoff, CancellationToken, TaskGroup, config, heartbeat, lease::Deadline, tasks::TaskExitPolicy, tls::read_pem};
 
 use super::{
     KubeKeepArgs,
@@ -69,12 +69,14 @@ pub(super) async fn run(args: &KubeKeepArgs) -> Result<()> {
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let tasks = TaskGroup::new();
     let leaving = keeper.clone();
+    tasks.spawn("leave", TaskExitPolicy::Shutdown, |cancel| async move {
+        leaving.serve(listener, cancel).await
+    });
     tasks.spawn(
-        "leave",
-        OnExit::Shutdown,
-        |cancel| async move { leaving.serve(listener, cancel).await },
+        "keep",
+        TaskExitPolicy::Shutdown,
+        |cancel| async move { keeper.look_after(cancel).await },
     );
-    tasks.spawn("keep", OnExit::Shutdown, |cancel| async move { keeper.look_after(cancel).await });
     tasks.run(GRACE).await.exit()
 }
 
@@ -123,7 +125,7 @@ impl Reconciler {
         }
         let mut done = group.note(&self.kubernetes, place, self.ordinal).await?;
         if status.needs_vote() {
-            self.admin()?.change(&AdminChange::PromoteNode(status.node_id, None)).await?;
+            self.admin()?.change(&AdminChangeRequest::PromoteNode(status.node_id, None)).await?;
             info!(node = status.node_id, "the node is a voter");
         }
         if status.leads() {
@@ -194,7 +196,7 @@ impl Reconciler {
         let members = status.members();
         for id in plan::left_behind(place, replicas, &members) {
             warn!(node = id, "the Pod of this node is permanently gone: removing it from the group");
-            self.admin()?.change(&AdminChange::RemoveNode(id)).await?;
+            self.admin()?.change(&AdminChangeRequest::RemoveNode(id)).await?;
         }
         // Keep checking while a member is unreachable: it may need to be removed soon.
         Ok(members.iter().all(|member| member.healthy))
@@ -234,7 +236,7 @@ impl Reconciler {
         if !plan::leaves(self.ordinal, self.kubernetes.replicas(&place.set()).await?) {
             return Ok("the node stays a member");
         }
-        self.admin()?.change(&AdminChange::RemoveNode(self.config.node.id)).await?;
+        self.admin()?.change(&AdminChangeRequest::RemoveNode(self.config.node.id)).await?;
         Ok("the node has left the group")
     }
 }

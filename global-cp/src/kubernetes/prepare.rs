@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
-use ursa_client::AdminChange;
+use ursa_client::AdminChangeRequest;
 use ursa_plane::commands::admin::{AdminApiClient, AdminConnectionArgs};
 use ursa_runtime::{
     Backoff, CancellationToken, config, document,
@@ -177,9 +177,9 @@ async fn join(admin: &AdminApiClient, address: &str, lost: &[u64]) -> Result<(u6
             node = id,
             "the volume of this node is lost: it is removed, and a new node takes its place"
         );
-        admin.change(&AdminChange::RemoveNode(*id)).await?;
+        admin.change(&AdminChangeRequest::RemoveNode(*id)).await?;
     }
-    let node = AdminChange::AddNode(None, address.to_owned(), TOKEN_LIFE.to_owned());
+    let node = AdminChangeRequest::AddNode(None, address.to_owned(), TOKEN_LIFE.to_owned());
     let answer = admin.change(&node).await?;
     let token = answer.get("token").and_then(Value::as_str);
     let id = answer.get("id").and_then(Value::as_u64);

@@ -7,7 +7,7 @@ use crate::history::TypedResourceName;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Applied")]
-pub struct ZonesApplied {
+pub struct ZoneSyncStateList {
     pub history: String,
     pub revision: u64,
     /// Whether every connected zone that reports its progress has stored the revision.
@@ -35,7 +35,7 @@ pub struct ZoneSyncState {
     pub applied: bool,
     /// The resources that the zone refuses now. It keeps their last accepted versions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub refused: Vec<ZoneRefusal>,
+    pub refused: Vec<ZoneRejectedResource>,
     /// Whether the zone refuses more resources than `refused` lists.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_more: bool,
@@ -44,14 +44,15 @@ pub struct ZoneSyncState {
 /// A resource that a zone refuses to store. The name is empty for a type that only administrators may read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct ZoneRefusal {
+#[schemars(rename = "ZoneRefusal")]
+pub struct ZoneRejectedResource {
     #[serde(flatten)]
     pub resource: TypedResourceName,
     /// The revision that has written the resource.
     pub revision: u64,
 }
 
-impl ZoneRefusal {
+impl ZoneRejectedResource {
     /// Whether this refusal is about `resource`, or may be, because its name is hidden.
     pub fn may_be(&self, resource: &TypedResourceName) -> bool {
         let TypedResourceName { kind, mesh, name } = &self.resource;
@@ -66,7 +67,7 @@ impl ZoneSyncState {
     }
 
     /// Returns a sentence for each refusal that `is_meant` selects. A zone that lacks the revision has none, because they may be outdated.
-    pub fn refusals(&self, is_meant: impl Fn(&ZoneRefusal) -> bool) -> Vec<String> {
+    pub fn refusals(&self, is_meant: impl Fn(&ZoneRejectedResource) -> bool) -> Vec<String> {
         let meant = self.refused.iter().filter(|one| is_meant(one)).map(|one| one.resource.to_string());
         let more = self.refuses_more.then(|| "more resources than it can list".to_owned());
         let all = meant.chain(more).filter(|_| self.applied);

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::ca_rotation::CaRotationStep;
-use ursa_questions::survey::ZoneAuthorities;
+use ursa_questions::survey::ZoneCaStatus;
 use ursa_traffic::picture::MissingZone;
 
 /// The response of `GET /meshes/MESH/_authorities`.
@@ -11,7 +11,7 @@ use ursa_traffic::picture::MissingZone;
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Authorities")]
 pub struct MeshCaStatus {
-    pub zones: Vec<ZoneAuthorities>,
+    pub zones: Vec<ZoneCaStatus>,
     pub missing: Vec<MissingZone>,
     pub rotations: Vec<CaRotationView>,
     pub warnings: Vec<String>,

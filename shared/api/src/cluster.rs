@@ -179,7 +179,8 @@ impl MemberView {
 /// The response of a request that changes the members or the leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct MemberResult {
+#[schemars(rename = "MemberResult")]
+pub struct MemberChangeResponse {
     pub id: u64,
     /// `invited`, `promoted`, `removed`, `moved` or `leads`.
     pub done: String,

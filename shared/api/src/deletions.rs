@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Kind, Labels, drain::TrafficShift};
-use ursa_questions::question::{self, DiagnosticQuery, QueryReply};
+use ursa_questions::question::{self, DiagnosticQuery, DiagnosticReply};
 
 /// The response of `GET /held-removals`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct DeletionList {
+#[schemars(rename = "DeletionList")]
+pub struct PendingDeletionList {
     pub total: usize,
     pub items: Vec<PendingDeletionsView>,
     /// Nodes that did not respond. Their pending deletions are missing from this list.
@@ -51,11 +52,12 @@ pub struct PendingDeletionsView {
 /// each zone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct HeldResources {
+#[schemars(rename = "HeldResources")]
+pub struct ZonePendingDeletions {
     pub zone: String,
     pub count: usize,
     /// The first of the resources. Drains and policies come first.
-    pub items: Vec<HeldResource>,
+    pub items: Vec<ResourcePendingDeletion>,
     /// Whether a resource stays until an administrator decides. Otherwise the zone deletes all of them when their grace period ends.
     pub needs_decision: bool,
     /// Number of deletions that this request has confirmed.
@@ -65,8 +67,8 @@ pub struct HeldResources {
     pub of_zones: BTreeSet<String>,
 }
 
-impl QueryReply for HeldResources {
-    type To = question::HeldDeletionsQuery;
+impl DiagnosticReply for ZonePendingDeletions {
+    type To = question::PendingDeletionsQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Held;
 }
 
@@ -84,7 +86,8 @@ pub enum BackupDifference {
 /// One resource that a zone holds although the global control plane lacks it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct HeldResource {
+#[schemars(rename = "HeldResource")]
+pub struct ResourcePendingDeletion {
     #[serde(rename = "type")]
     pub kind: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -131,7 +134,7 @@ pub struct RestoredResources {
     pub warnings: Vec<String>,
 }
 
-impl HeldResource {
+impl ResourcePendingDeletion {
     /// Describes the resource in words. The text never has the name of a resource that only administrators may read.
     pub fn title(&self) -> String {
         self.with_change(&self.subject())

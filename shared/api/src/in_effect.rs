@@ -6,7 +6,7 @@ use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_questions::in_effect::{LaggingProxy, RevisionPair, ZonePropagation};
 use ursa_questions::survey::ProxySample;
 use ursa_traffic::picture::MissingZone;
-use ursa_traffic::verdict::{Assessment, HealthProof};
+use ursa_traffic::verdict::{Assessment, HealthEvidence};
 
 /// Maximum number of proxies that [`PropagationStatus::problems`] names.
 const MAX_NAMED: usize = 10;
@@ -44,7 +44,7 @@ impl PropagationStatus {
         match self.doubts().into_iter().next() {
             _ if self.is_late() => Assessment::bad(self.problems().into_iter().next().unwrap_or_default()),
             Some(doubt) => Assessment::unknown(doubt),
-            None => Assessment::of(HealthProof::Proxies(self.running)),
+            None => Assessment::of(HealthEvidence::Proxies(self.running)),
         }
     }
 

@@ -53,7 +53,8 @@ pub struct WhoAmI {
 /// The response of `GET /who-am-i/access`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct MyAccess {
+#[schemars(rename = "MyAccess")]
+pub struct CurrentUserAccess {
     /// Whether the caller is an administrator, who may do everything.
     pub admin: bool,
     /// The rules of all the caller's roles.

@@ -2,18 +2,18 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use ursa_questions::question::{self, DiagnosticQuery, QueryReply};
+use ursa_questions::question::{self, DiagnosticQuery, DiagnosticReply};
 use ursa_questions::survey::ProxySample;
-use ursa_state::records::{RecordKind, StoredRecord};
+use ursa_state::records::{InternalRecordKind, StoredRecord};
 use ursa_traffic::picture::MissingZone;
 
 /// The tokens that a zone and its connected proxies use.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ZoneTokens(pub Vec<TokenInfo>);
+pub struct ZoneTokenUsage(pub Vec<TokenInfo>);
 
-impl QueryReply for ZoneTokens {
-    type To = question::TokensQuery;
+impl DiagnosticReply for ZoneTokenUsage {
+    type To = question::TokenUsageQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Tokens;
 }
 
@@ -79,7 +79,7 @@ pub struct TokenInfo {
 }
 
 impl StoredRecord for TokenInfo {
-    const KIND: RecordKind = RecordKind::Token;
+    const KIND: InternalRecordKind = InternalRecordKind::Token;
 }
 
 impl TokenInfo {
@@ -140,7 +140,8 @@ pub enum KeyRotationStep {
 /// The part that zones get of the key that signs the proxy tokens of a mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum KeySharing {
+#[schemars(rename = "KeySharing")]
+pub enum SigningKeySharing {
     /// Zones get the public half. Each zone signs with its own key, which no other zone accepts.
     PerZone,
     /// Zones get the private key, as Kuma's zones need. Each zone can then get the identities of all others.
@@ -162,7 +163,7 @@ pub struct KeyRotation {
     pub leaked: bool,
     /// With the kind `dataplane`: what zones get of the new key. The default is what they get of the key before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sharing: Option<KeySharing>,
+    pub sharing: Option<SigningKeySharing>,
     /// Whether the step `finish` may end tokens that are in use, and whether `perZone` may leave older zones without a key.
     #[serde(default)]
     pub force: bool,

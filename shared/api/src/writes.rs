@@ -1,7 +1,7 @@
 //! The responses of writes.
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::{enrolment::EnrolmentPurpose, rollout::RolloutStatus};
-use ursa_questions::survey::{ZonePlan, ZoneReplies};
+use ursa_questions::survey::{ZoneChangePlan, ZoneReplies};
 
 use crate::history::ChangeWithValues;
 
@@ -39,7 +39,7 @@ pub struct ChangesetResult<T = ChangeWithValues> {
 pub struct ChangePlan {
     pub hash: String,
     #[serde(flatten)]
-    pub survey: ZoneReplies<ZonePlan>,
+    pub survey: ZoneReplies<ZoneChangePlan>,
 }
 
 /// The response of a request that starts or controls a rollout.

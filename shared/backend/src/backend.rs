@@ -5,10 +5,10 @@ use std::{future::Future, pin::Pin, sync::Arc};
 use serde_json::Value;
 use tokio::sync::watch;
 use ursa_model::{Resource, ZoneName};
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_runtime::TaskGroup;
 use ursa_state::{
-    ApplyOutcome, Changeset, CommitCondition, ObservedView, ResourceCatalog, StoreView,
+    ApplyOutcome, Changeset, CommitCondition, ObservedStateView, ResourceCatalog, StoreView,
     events::{EventFilter, StoredEvent},
 };
 
@@ -71,7 +71,7 @@ pub enum ProvisionalProposeError {
 }
 
 /// Read access to the recorded events. Every read has its own deadline.
-pub trait EventSource: Send + Sync + 'static {
+pub trait EventLogReader: Send + Sync + 'static {
     /// Up to `limit` events with ids below `than`, newest first.
     fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>>;
 
@@ -117,8 +117,8 @@ pub trait ApiBackend: Send + Sync + 'static {
     }
 
     /// Returns a receiver that wakes on each change of the observed (in-memory) resources.
-    fn observed(&self) -> watch::Receiver<ObservedView> {
-        watch::channel(ObservedView::default()).1
+    fn observed(&self) -> watch::Receiver<ObservedStateView> {
+        watch::channel(ObservedStateView::default()).1
     }
 
     /// Returns a receiver for the store's newest view, and the task group in which to run the clients' watches. Returns `None` if watching is not supported.
@@ -127,12 +127,12 @@ pub trait ApiBackend: Send + Sync + 'static {
     }
 
     /// The recorded events; `None` if none are recorded.
-    fn events(&self) -> Option<Arc<dyn EventSource>> {
+    fn events(&self) -> Option<Arc<dyn EventLogReader>> {
         None
     }
 
     /// The service that queries running proxies, if there is one.
-    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
+    fn respondent(&self) -> Option<Arc<dyn DiagnosticQueryHandler>> {
         None
     }
 

@@ -20,9 +20,9 @@ use ursa_model::{
         hostname_generator,
         mesh::{Mesh, complete_labels},
     },
-    resource::InvalidKey,
+    resource::InvalidResourceKey,
 };
-use ursa_pki::token::{self, IssueError, SigningKey, TokenSecretFamily, UserClaims};
+use ursa_pki::token::{self, SigningKey, TokenIssueError, TokenSecretFamily, UserClaims};
 use ursa_runtime::error::ErrorChain;
 use ursa_state::{Changeset, RequestId, ResourceCatalog, Revision, StoreView, WriteOp};
 use uuid::Uuid;
@@ -81,7 +81,7 @@ pub enum Error {
     #[error("cannot make a default resource")]
     Make(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("cannot sign the administrator's token")]
-    Sign(#[source] IssueError),
+    Sign(#[source] TokenIssueError),
 }
 
 impl Error {
@@ -101,8 +101,8 @@ impl From<defaults::Error> for Error {
     }
 }
 
-impl From<InvalidKey> for Error {
-    fn from(error: InvalidKey) -> Self {
+impl From<InvalidResourceKey> for Error {
+    fn from(error: InvalidResourceKey) -> Self {
         Self::Make(Box::new(error))
     }
 }

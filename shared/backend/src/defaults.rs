@@ -6,9 +6,9 @@ use ursa_model::{
     Kind, Labels, ResourceKey,
     kind::secret::{PRIVATE_KEY, Secret},
     labels,
-    resource::InvalidKey,
+    resource::InvalidResourceKey,
 };
-use ursa_pki::token::{KeyError, SigningKey, TokenSecretFamily};
+use ursa_pki::token::{SigningKey, TokenKeyError, TokenSecretFamily};
 use ursa_state::{PutOp, ResourceCatalog, WriteOp, WritePrecondition};
 
 use crate::{ControlPlaneMode, keys, proxy_key};
@@ -17,11 +17,11 @@ use crate::{ControlPlaneMode, keys, proxy_key};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot generate a signing key")]
-    Key(#[source] KeyError),
+    Key(#[source] TokenKeyError),
     #[error("the thread that generates a signing key failed")]
     Thread(#[source] tokio::task::JoinError),
     #[error("a default resource has an invalid name")]
-    Name(#[from] InvalidKey),
+    Name(#[from] InvalidResourceKey),
     #[error("a default resource cannot be written as JSON")]
     Json(#[from] serde_json::Error),
 }

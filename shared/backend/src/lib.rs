@@ -15,7 +15,7 @@ pub mod revocations;
 mod site;
 pub mod validation;
 
-pub use backend::{ApiBackend, BoxFuture, EventSource, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable};
+pub use backend::{ApiBackend, BoxFuture, EventLogReader, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable};
 pub use site::ControlPlaneMode;
 
 /// The name of the first administrator, and of the group of administrators.

@@ -10,7 +10,7 @@ use ursa_model::{
     kind::secret::{ENDS_WITH_KEY, GLOBAL_ONLY, IMPORTED, PRIVATE_KEY, SHARED, Secret, is_withheld},
     labels::DISPLAY_NAME,
 };
-use ursa_pki::token::{KeyError, KeysAndRevocations, TokenSecretFamily, VerifyingKey, stored::SecretPurpose};
+use ursa_pki::token::{KeysAndRevocations, TokenKeyError, TokenSecretFamily, VerifyingKey, stored::TokenSecretPurpose};
 use ursa_state::StoreView;
 
 /// Name prefix of a zone's own Secret whose usual name belongs to the global control plane, such as a signing key or a revocation list.
@@ -39,7 +39,7 @@ impl<'a> ProxyTokenKey<'a> {
             None => secret.name(),
         };
         match TokenSecretFamily::dataplane(secret.mesh()).purpose(name)? {
-            SecretPurpose::Key { serial, id } => Some(Self { secret, name, serial, id }),
+            TokenSecretPurpose::Key { serial, id } => Some(Self { secret, name, serial, id }),
             _ => None,
         }
     }
@@ -61,7 +61,7 @@ impl<'a> ProxyTokenKey<'a> {
         self.secret.spec::<Secret>().is_ok_and(|secret| secret.is_public_key())
     }
 
-    fn verifying_key(&self) -> Result<VerifyingKey, KeyError> {
+    fn verifying_key(&self) -> Result<VerifyingKey, TokenKeyError> {
         let content = self.secret.spec::<Secret>().ok().and_then(|secret| secret.bytes());
         VerifyingKey::parse(&content.unwrap_or_default())
     }
@@ -115,7 +115,7 @@ pub fn is_named(key: &ResourceKey) -> bool {
     key.kind() == Kind::Secret
         && matches!(
             TokenSecretFamily::dataplane(key.mesh()).purpose(key.name()),
-            Some(SecretPurpose::Key { .. })
+            Some(TokenSecretPurpose::Key { .. })
         )
 }
 

@@ -11,9 +11,9 @@ use ursa_model::{
     kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED, Secret},
 };
 use ursa_pki::token::{
-    self, KeyMark, Revocations, SigningKey, TokenSecretFamily, UserClaims, VerifyingKey,
-    ledger::{LedgerSecret, RevocationLedger, SignedLedger},
-    stored::SecretPurpose,
+    self, Revocations, SigningKey, SigningKeyMarker, TokenSecretFamily, UserClaims, VerifyingKey,
+    ledger::{RevocationLedger, RevocationLedgerSecret, SignedRevocationLedger},
+    stored::TokenSecretPurpose,
 };
 use ursa_state::{ResourceCatalog, StoreView, WriteOp};
 
@@ -46,7 +46,7 @@ fn secret_key(mesh: &str, name: &str) -> Result<ResourceKey, Error> {
 /// Returns the number of a signing key, or `None` for another secret.
 fn number(key: &ResourceKey) -> Option<u64> {
     match family_of(key)?.purpose(key.name())? {
-        SecretPurpose::Key { serial, .. } => Some(serial),
+        TokenSecretPurpose::Key { serial, .. } => Some(serial),
         _ => None,
     }
 }
@@ -106,7 +106,7 @@ pub fn stored_ledger(view: &StoreView) -> Option<Vec<u8>> {
     Some(keys::content(view.get(&secret_key("", LEDGER).ok()?)?))
 }
 
-fn parsed_ledger(view: &StoreView) -> Option<SignedLedger> {
+fn parsed_ledger(view: &StoreView) -> Option<SignedRevocationLedger> {
     serde_json::from_slice(&stored_ledger(view)?).ok()
 }
 
@@ -133,14 +133,14 @@ pub async fn ledger_after(catalog: &ResourceCatalog, ops: &[WriteOp], merged: u6
     bootstrap::blocking(move || {
         let public = |(key, content): (&ResourceKey, &Vec<u8>)| {
             let text = match family_of(key)?.purpose(key.name())? {
-                SecretPurpose::Revocations => String::from_utf8_lossy(content).into_owned(),
+                TokenSecretPurpose::Revocations => String::from_utf8_lossy(content).into_owned(),
                 _ => VerifyingKey::parse(content).ok()?.to_pem(),
             };
             let labels = match ops.iter().find(|op| op.key() == key) {
                 Some(WriteOp::Put(put)) => &put.labels,
                 _ => &catalog.get(key)?.labels,
             };
-            Some(LedgerSecret {
+            Some(RevocationLedgerSecret {
                 mesh: key.mesh().to_owned(),
                 name: key.name().to_owned(),
                 text,
@@ -149,7 +149,10 @@ pub async fn ledger_after(catalog: &ResourceCatalog, ops: &[WriteOp], merged: u6
         };
         let (view, users) = (&catalog.durable, TokenSecretFamily::user());
         let previous = parsed_ledger(view);
-        let last = previous.as_ref().and_then(SignedLedger::unverified).map_or(0, |last| last.written);
+        let last = previous
+            .as_ref()
+            .and_then(SignedRevocationLedger::unverified)
+            .map_or(0, |last| last.written);
         let ledger = RevocationLedger {
             history: view.history_id().to_string(),
             written: Timestamp::now().0.max(last.max(merged).saturating_add(1)),
@@ -159,7 +162,7 @@ pub async fn ledger_after(catalog: &ResourceCatalog, ops: &[WriteOp], merged: u6
         let (_, key) = users.signing_key(named(&secrets)).map_err(|why| Error::Make(why.into()))?;
         let older = keys::of_family(&catalog, &users, "");
         let older = Vec::from_iter(keys::named(&older).filter_map(|(_, content)| SigningKey::parse(&content).ok()));
-        let signed = SignedLedger::new(&ledger, &key, &older, previous).map_err(|why| Error::Make(why.into()))?;
+        let signed = SignedRevocationLedger::new(&ledger, &key, &older, previous).map_err(|why| Error::Make(why.into()))?;
         let bytes = serde_json::to_vec(&signed).map_err(|why| Error::Make(why.into()))?;
         if bytes.len() > MAX_BYTES {
             return Err(Error::Make(
@@ -182,7 +185,7 @@ pub fn lost_ledger(catalog: &ResourceCatalog, bytes: &[u8]) -> Option<Revocation
     if view.origin().is_none() || bytes.len() > MAX_BYTES {
         return None;
     }
-    let signed: SignedLedger = serde_json::from_slice(bytes).ok()?;
+    let signed: SignedRevocationLedger = serde_json::from_slice(bytes).ok()?;
     let claimed = signed.unverified()?;
     let is_lost = claimed.history != view.history_id().to_string() && claimed.written > included(view);
     is_lost.then(|| signed.verify(&keys::known(catalog, &TokenSecretFamily::user(), "").keys))?
@@ -196,7 +199,7 @@ pub fn lost_ledger(catalog: &ResourceCatalog, bytes: &[u8]) -> Option<Revocation
 pub async fn merge(catalog: &ResourceCatalog, ledger: &RevocationLedger) -> Result<Vec<WriteOp>, Error> {
     let (site, mut ops) = (ControlPlaneMode::Global, Vec::new());
     let mut newest = BTreeMap::<&str, (Option<u64>, Option<&str>)>::new();
-    for LedgerSecret { mesh, name, text, sharing } in &ledger.secrets {
+    for RevocationLedgerSecret { mesh, name, text, sharing } in &ledger.secrets {
         let key = secret_key(mesh, name)?;
         if family_of(&key).is_none() || !mesh.is_empty() && catalog.get(&ResourceKey::mesh_itself(mesh)?).is_none() {
             continue;
@@ -248,7 +251,7 @@ pub async fn replace_ended(site: &ControlPlaneMode, catalog: &ResourceCatalog, o
         let (mut kept, mut highest) = (Secrets::new(), None);
         for (key, content) in of_family() {
             highest = highest.max(number(key));
-            if VerifyingKey::parse(content).is_ok_and(|public| revoked.has_mark(KeyMark::Removed, &public)) {
+            if VerifyingKey::parse(content).is_ok_and(|public| revoked.has_mark(SigningKeyMarker::Removed, &public)) {
                 ops.retain(|op| op.key() != key);
                 ops.extend(catalog.get(key).map(|_| WriteOp::delete(key.clone())));
             } else {

@@ -32,7 +32,7 @@ pub use self::credentials::{holds_credentials, token_family};
 
 /// A resource that is about to be written.
 #[derive(Clone, Copy, Debug)]
-pub struct CandidateResource<'a> {
+pub struct ResourceToValidate<'a> {
     pub kind: Kind,
     pub mesh: &'a str,
     /// The name that the user chose, without a namespace.
@@ -42,7 +42,7 @@ pub struct CandidateResource<'a> {
     pub spec: &'a Value,
 }
 
-/// The violations of a [`CandidateResource`]. Each names its field by its path in a document of the REST API.
+/// The violations of a [`ResourceToValidate`]. Each names its field by its path in a document of the REST API.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ValidationFindings {
     /// Violations that break proxies or switch a setting off. A version with defects never replaces a version without them.
@@ -57,7 +57,7 @@ pub struct ValidationFindings {
 
 /// Validates everything of a resource that its kind's parser does not. It takes about a millisecond if the resource
 /// [holds credentials](holds_credentials).
-pub fn validate(candidate: &CandidateResource<'_>) -> ValidationFindings {
+pub fn validate(candidate: &ResourceToValidate<'_>) -> ValidationFindings {
     let mut findings = ValidationFindings::default();
     check_label_values(candidate, &mut findings.defects);
     credentials::check_certificates(candidate, &mut findings.defects);
@@ -73,7 +73,7 @@ pub fn validate(candidate: &CandidateResource<'_>) -> ValidationFindings {
     credentials::check_token_secret(candidate, &mut findings.harmful);
     check_workload(candidate, &mut findings.workload);
     if candidate.kind.descriptor().label_name && !name::is_dns1035_label(candidate.name) {
-        findings.name.add("name", name::InvalidName::NotLabel.to_string());
+        findings.name.add("name", name::InvalidNameError::NotLabel.to_string());
     }
     findings
 }
@@ -84,7 +84,7 @@ pub fn validate(candidate: &CandidateResource<'_>) -> ValidationFindings {
 /// The new version has these defects, and the stored one has none.
 pub fn check_replacement(stored: &Resource, labels: &Labels, spec: &Value) -> Result<(), FieldViolations> {
     let defects = |labels: &Labels, spec: &Value| {
-        let candidate = CandidateResource {
+        let candidate = ResourceToValidate {
             kind: stored.kind(),
             mesh: stored.mesh(),
             name: stored.name(),
@@ -106,7 +106,7 @@ pub fn label_field(key: &str) -> String {
 }
 
 /// Checks the settings whose values the table of labels cannot list.
-fn check_label_values(&CandidateResource { kind, labels, .. }: &CandidateResource<'_>, found: &mut FieldViolations) {
+fn check_label_values(&ResourceToValidate { kind, labels, .. }: &ResourceToValidate<'_>, found: &mut FieldViolations) {
     if kind == Kind::MeshExternalService
         && let Some(zone) = labels.get(EGRESS_ZONE)
         && let Err(why) = zone.parse::<ZoneName>()
@@ -116,7 +116,7 @@ fn check_label_values(&CandidateResource { kind, labels, .. }: &CandidateResourc
 }
 
 /// Checks that a Dataplane's workload is a DNS label, because it becomes part of the proxy's identity.
-fn check_workload(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
+fn check_workload(candidate: &ResourceToValidate<'_>, found: &mut FieldViolations) {
     if let Some(workload) = candidate.labels.get(labels::WORKLOAD)
         && candidate.kind == Kind::Dataplane
         && !workload.is_empty()

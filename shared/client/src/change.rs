@@ -10,7 +10,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// An administrative change. The request may be repeated. The control plane refuses a change that would lose its quorum, and gives the reason.
 #[derive(Clone, Debug)]
-pub enum AdminChange {
+pub enum AdminChangeRequest {
     /// Invite a node to join. The fields are its id, its address, and the lifetime of the join token. If the id is `None`, the control plane chooses one.
     AddNode(Option<u64>, String, String),
     /// Promote a node that has joined to a voter. If a second node is given, that node is removed in the same step.
@@ -27,7 +27,7 @@ pub enum AdminChange {
     CancelDeletions(String),
 }
 
-impl AdminChange {
+impl AdminChangeRequest {
     /// Method, path and body of the request.
     pub fn request(&self) -> (Method, String, Option<Value>) {
         let node = |id: &u64| format!("/cluster/members/{id}");
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn path_segments_are_percent_encoded() {
         assert_eq!(part("a/../b c?ö"), "a%2F..%2Fb%20c%3F%C3%B6");
-        let (_, path, _) = AdminChange::ConfirmDeletions("a/b".to_owned(), Some("c&d".to_owned())).request();
+        let (_, path, _) = AdminChangeRequest::ConfirmDeletions("a/b".to_owned(), Some("c&d".to_owned())).request();
         assert_eq!(path, "/held-removals/a%2Fb/confirm?kind=c%26d");
     }
 }

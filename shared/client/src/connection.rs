@@ -192,7 +192,7 @@ pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Op
 mod tests {
     use axum::{Router, routing::get};
     use tokio::net::TcpListener;
-    use ursa_runtime::{CancellationToken, OnExit, TaskGroup, serve, tls::ServerTls};
+    use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup, serve, tls::ServerTls};
 
     use super::*;
 
@@ -210,7 +210,7 @@ mod tests {
             TaskGroup::new(),
         );
         let served = serve::https(listener, tls, app, limits, tasks.clone(), CancellationToken::new());
-        tasks.spawn("server", OnExit::Shutdown, |_| served);
+        tasks.spawn("server", TaskExitPolicy::Shutdown, |_| served);
 
         let tls = tls::client_config(server.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
         let mut connection = RestConnection::open(&address, tls, CONNECT_TIMEOUT).await.unwrap();

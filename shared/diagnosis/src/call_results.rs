@@ -1,10 +1,10 @@
 //! The last steps of `why`: the results of such calls in the last minute, and their alarms.
 
-use ursa_traffic::{CallCounts, Reason, TrafficWindow, alarms::describe_silence, detector::AlarmKind, picture::TrafficFigures};
+use ursa_traffic::{CallCounts, Reason, TrafficWindow, alarms::describe_silence, detector::AlarmKind, picture::TrafficStats};
 
 use crate::{
     CheckStatus, IncidentEvidence, check, incident,
-    why::{CallEndpoints, CallFinding, CallStep},
+    why::{CallFinding, CallProxyPair, CallStep},
 };
 
 /// Length of the newest period whose calls decide the verdict, in seconds. A proxy reports at least once in this time.
@@ -18,7 +18,7 @@ const WRONG_PROTOCOL: [u16; 5] = [400, 404, 415, 502, 505];
 const PROTOCOL_ADVICE: &str = "Check the protocol that the port declares: TLS needs `tcp`, and gRPC needs `grpc`";
 
 /// Sums the calls between `ends` in the zones' windows.
-pub fn counted(ends: &CallEndpoints, windows: &[TrafficWindow]) -> CallCounts {
+pub fn counted(ends: &CallProxyPair, windows: &[TrafficWindow]) -> CallCounts {
     let mut sum = CallCounts::default();
     for flow in windows.iter().flat_map(|zone| &zone.flows) {
         if ends.includes(&flow.edge) {
@@ -32,7 +32,7 @@ pub fn counted(ends: &CallEndpoints, windows: &[TrafficWindow]) -> CallCounts {
 
 /// Returns the findings for the calls between `ends`, and for alarms about these calls. `evidence` has the calls of the last minute, and
 /// `latest` those of the last [`LATEST_SECONDS`] seconds. Only the newest calls can give the verdict `Failed`, because an older fault may be fixed.
-pub fn findings(ends: &CallEndpoints, evidence: &IncidentEvidence, latest: &[TrafficWindow]) -> Vec<CallFinding> {
+pub fn findings(ends: &CallProxyPair, evidence: &IncidentEvidence, latest: &[TrafficWindow]) -> Vec<CallFinding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.iter().any(|edge| ends.includes(edge)));
     let alarm = |mut incident: incident::TrafficIncident| {
@@ -80,7 +80,7 @@ pub fn findings(ends: &CallEndpoints, evidence: &IncidentEvidence, latest: &[Tra
     [calls].into_iter().chain(alarms).collect()
 }
 
-fn of_calls(ends: &CallEndpoints, minute: &CallCounts, latest: &CallCounts) -> CallFinding {
+fn of_calls(ends: &CallProxyPair, minute: &CallCounts, latest: &CallCounts) -> CallFinding {
     let bad = |counts: &CallCounts| counts.failed() + counts.refused();
     match (minute.calls(), bad(minute)) {
         (_, 0) if latest.stalls() > 0 => {
@@ -113,8 +113,8 @@ fn of_calls(ends: &CallEndpoints, minute: &CallCounts, latest: &CallCounts) -> C
         (calls, 0) => return CallFinding::ok(CallStep::Calls, format!("In the last minute, none of {calls} calls failed")),
         _ => {}
     }
-    let figures = TrafficFigures::of(minute, 0, ursa_traffic::monitor::MINUTE);
-    let TrafficFigures {
+    let figures = TrafficStats::of(minute, 0, ursa_traffic::monitor::MINUTE);
+    let TrafficStats {
         calls, failed, refused, ..
     } = figures;
     let message = format!(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, Timestamp};
-use ursa_rollout::refusals::RefusalJudge;
+use ursa_rollout::refusals::DenialClassifier;
 use ursa_traffic::{
     CalledServicePort, CallingWorkload, Reason, TrafficEdge,
     alarms::{self, TrafficAlarm},
@@ -15,7 +15,7 @@ use ursa_traffic::{
     monitor::FAILING_SECONDS,
     picture::MissingZone,
     report::MAX_INTERVAL_SECONDS,
-    verdict::{Assessment, HealthProof},
+    verdict::{Assessment, HealthEvidence},
 };
 
 use crate::{
@@ -170,7 +170,7 @@ impl TrafficIncident {
         } = &self.alarm;
         match (unknown, recovering) {
             (Some(unknown), _) => Assessment::unknown(unknown),
-            (_, Some(_)) => Assessment::of(HealthProof::Calls(
+            (_, Some(_)) => Assessment::of(HealthEvidence::Calls(
                 (counts.calls() - counts.failed()).saturating_sub(counts.refused()),
             )),
             _ => Assessment::bad(&self.summary),
@@ -497,7 +497,7 @@ fn join_by_ingress(incidents: Vec<TrafficIncident>) -> Vec<TrafficIncident> {
 
 /// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
 pub fn of(evidence: &IncidentEvidence) -> IncidentList {
-    let judge = RefusalJudge::new(&evidence.catalog);
+    let judge = DenialClassifier::new(&evidence.catalog);
     let (rest, notices) = intended::separate(evidence, &judge);
     let evidence = &rest;
     let mut incidents: Vec<TrafficIncident> = alarms::of(&evidence.findings).into_iter().map(TrafficIncident::new).collect();

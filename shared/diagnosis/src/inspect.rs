@@ -20,7 +20,7 @@ use ursa_model::{
 };
 use ursa_pki::spiffe::SpiffeId;
 use ursa_policy::{
-    DestinationIndex, ParsedResource, PolicyIndex, ProxyPolicies, SelectedSections, identity, match_proxy, order::PolicyRank,
+    DestinationIndex, ParsedResource, PolicyIndex, ProxyPolicies, SelectedProxySections, identity, match_proxy, order::PolicyRank,
     select::is_shadow, selects,
 };
 use ursa_rollout::ActiveRollout;
@@ -122,26 +122,30 @@ fn target(policy: &Resource) -> Result<Option<TargetRef>, serde_json::Error> {
     target.map(|t| serde_json::from_value(t.clone())).transpose()
 }
 
-fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &ParsedResource<Dataplane>) -> SelectedSections {
+fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &ParsedResource<Dataplane>) -> SelectedProxySections {
     if is_shadow(policy) {
-        return SelectedSections::default();
+        return SelectedProxySections::default();
     }
     selects(policy, target, dataplane).unwrap_or_default()
 }
 
 /// Returns the parts of a proxy that a policy selects: inbounds and listeners, or the whole proxy if it has neither. A policy in shadow
 /// mode, or with an unknown target, selects nothing.
-pub fn selected(policy: &Resource, dataplane: &ParsedResource<Dataplane>) -> SelectedSections {
-    target(policy).map_or_else(|_| SelectedSections::default(), |t| selected_by(policy, t.as_ref(), dataplane))
+pub fn selected(policy: &Resource, dataplane: &ParsedResource<Dataplane>) -> SelectedProxySections {
+    target(policy).map_or_else(|_| SelectedProxySections::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
 
 /// Returns the policies that select a proxy, grouped by kind and in rising precedence.
-pub fn policies_of(catalog: &ResourceCatalog, mesh: &str, dataplane: &ParsedResource<Dataplane>) -> Vec<(Arc<Resource>, SelectedSections)> {
+pub fn policies_of(
+    catalog: &ResourceCatalog,
+    mesh: &str,
+    dataplane: &ParsedResource<Dataplane>,
+) -> Vec<(Arc<Resource>, SelectedProxySections)> {
     let mut all = Vec::new();
     let rollouts = rollouts_of(catalog, mesh);
     let rollouts: Vec<&ActiveRollout> = rollouts.iter().filter(|rollout| rollout.has_reached(&dataplane.resource)).collect();
     for kind in ALL.iter().filter(|k| k.descriptor().policy.is_some()) {
-        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, SelectedSections)> = in_effect(catalog, *kind, mesh, &rollouts)
+        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, SelectedProxySections)> = in_effect(catalog, *kind, mesh, &rollouts)
             .into_iter()
             .filter_map(|policy| {
                 let target = target(&policy).ok()?;

@@ -36,5 +36,5 @@ pub use codes::{AlarmTrigger, FindingCode};
 pub use evidence::{IncidentEvidence, LostProxy, caller, with_accounts};
 pub use finding::{CheckFinding, CheckStatus, FindingSubject, listed};
 pub use objects::OBJECT_EVENTS;
-pub use ursa_rollout::refusals::RefusalJudge;
-pub use ursa_traffic::verdict::{Assessment, HealthProof};
+pub use ursa_rollout::refusals::DenialClassifier;
+pub use ursa_traffic::verdict::{Assessment, HealthEvidence};

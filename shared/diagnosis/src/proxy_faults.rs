@@ -3,7 +3,7 @@
 use ursa_model::{
     Kind, Resource,
     kind::dataplane::{Dataplane, InboundState},
-    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, LATENCY_UNMEASURED, PortFault, failing_handshakes},
+    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, InboundPortFault, LATENCY_UNMEASURED, failing_handshakes},
 };
 
 use crate::{CheckFinding, CheckStatus, IncidentEvidence, listed};
@@ -13,23 +13,23 @@ const CORRECT_ADDRESS: &str = "Correct `networking.address` in the sidecar's Dat
     \"{{ own.address }}\" finds the address at each start";
 
 /// Returns the cause of a fault of `dataplane` and the advice for it.
-pub(crate) fn describe(dataplane: &Resource, fault: PortFault) -> (&'static str, &'static str) {
+pub(crate) fn describe(dataplane: &Resource, fault: InboundPortFault) -> (&'static str, &'static str) {
     match fault {
         _ if dataplane.label(ADDRESS_LOST.0).is_some() => ("the machine does not have the address of its Dataplane", CORRECT_ADDRESS),
-        PortFault::NotListening => ("the application does not listen", "Start the application"),
-        PortFault::LoopbackOnly => (
+        InboundPortFault::NotListening => ("the application does not listen", "Start the application"),
+        InboundPortFault::LoopbackOnly => (
             "the application listens only on a loopback address",
             "Let it listen on the machine's address, or set `serviceAddress: 127.0.0.1` in the inbound of the Dataplane",
         ),
-        PortFault::NotAccepting => ("the application accepts no connections", "See whether it hangs or is overloaded"),
+        InboundPortFault::NotAccepting => ("the application accepts no connections", "See whether it hangs or is overloaded"),
     }
 }
 
 /// Marks the inbounds whose application has a fault as not ready. `spec` is the spec of `dataplane`. Returns the first fault.
-pub fn apply(dataplane: &Resource, spec: &mut Dataplane) -> Option<PortFault> {
+pub fn apply(dataplane: &Resource, spec: &mut Dataplane) -> Option<InboundPortFault> {
     let mut first = None;
     for inbound in &mut spec.networking.inbound {
-        if let Some(fault) = PortFault::of(dataplane, inbound.port) {
+        if let Some(fault) = InboundPortFault::of(dataplane, inbound.port) {
             inbound.state = InboundState::NotReady;
             first.get_or_insert(fault);
         }

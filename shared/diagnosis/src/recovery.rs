@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_rollout::refusals::{IntendedRefusal, RefusalJudge};
+use ursa_rollout::refusals::{DenialClassifier, IntendedDenialReason};
 use ursa_traffic::{
     CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow,
     alarms::{self, TrafficAlarm, percent},
     detector::AlarmKind,
     ledger::EdgeTraffic,
     outage::RECOVERED_RISE,
-    verdict::{Assessment, HealthProof},
+    verdict::{Assessment, HealthEvidence},
 };
 
 use crate::IncidentEvidence;
@@ -138,7 +138,7 @@ impl AlarmBaseline {
         let counts = sum(&|_| true);
         let ((bad, verb), calls) = (self.bad(&counts), counts.calls());
         if self.is_pool && self.ports.len() == 1 && calls == 0 && bad == 0 && counts.received_bytes > 0 {
-            return Assessment::of(HealthProof::Calls(1));
+            return Assessment::of(HealthEvidence::Calls(1));
         }
         let rise = if self.what == AlarmKind::Slow {
             1.0
@@ -155,7 +155,7 @@ impl AlarmBaseline {
             && (self.what != AlarmKind::Refused || self.callers.iter().all(|caller| works(sum(&|edge| edge.from == *caller))));
         // In a partial outage, a few calls succeed by chance.
         match is_complete && (calls as f64 * rise).round() >= MIN_CALLS as f64 {
-            true => Assessment::of(HealthProof::Calls(calls.saturating_sub(bad))),
+            true => Assessment::of(HealthEvidence::Calls(calls.saturating_sub(bad))),
             false => Assessment::unknown(format!("{} has too few calls to show whether it works", self.service)),
         }
     }
@@ -173,9 +173,9 @@ pub struct AlarmRecoveryEvidence {
 impl AlarmRecoveryEvidence {
     pub fn of(evidence: &IncidentEvidence) -> Self {
         let mut findings = evidence.findings.clone();
-        let mut intended = RefusalJudge::new(&evidence.catalog).take_intended(&mut findings);
+        let mut intended = DenialClassifier::new(&evidence.catalog).take_intended(&mut findings);
         // A zone that has lost its records takes a former caller for a stranger, so that proves nothing about an open alarm.
-        intended.remove(&IntendedRefusal::Stranger);
+        intended.remove(&IntendedDenialReason::Stranger);
         let denied = intended.into_values().flatten();
         Self {
             findings,
@@ -219,14 +219,14 @@ impl AlarmRecoveryEvidence {
         let remembering = own.filter(|own| own.remembers_since <= since.saturating_add(RAISED_AFTER));
         let mut ended = remembering.iter().flat_map(|own| &own.ended);
         let ended = ended.find(|end| (&end.mesh, &end.service, end.kind) == (mesh, service, *what) && end.at > *since);
-        if let Some(proof) = ended.and_then(|end| end.proof).or(is_accepted.then_some(HealthProof::Accepted)) {
+        if let Some(proof) = ended.and_then(|end| end.proof).or(is_accepted.then_some(HealthEvidence::Accepted)) {
             return Assessment::of(proof);
         }
         if own.is_none() {
             return Assessment::unknown(format!("the calls from zone {zone} are not known"));
         }
         let Some(baseline) = baseline.without(&self.denied) else {
-            return Assessment::of(HealthProof::Accepted);
+            return Assessment::of(HealthEvidence::Accepted);
         };
         let flows = self
             .calls

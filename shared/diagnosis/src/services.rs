@@ -9,7 +9,7 @@ use ursa_model::{
     kind::mesh_service::{MeshService, ServiceState, UnmeshedEndpoints},
     labels,
 };
-use ursa_traffic::{CalledServicePort, picture::TrafficFigures};
+use ursa_traffic::{CalledServicePort, picture::TrafficStats};
 
 use crate::{
     IncidentEvidence,
@@ -45,7 +45,7 @@ pub struct ServiceHealth {
     pub workloads: BTreeSet<String>,
     /// The calls to the service in the last minute. `None` if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub traffic: Option<TrafficFigures>,
+    pub traffic: Option<TrafficStats>,
 }
 
 /// The number of a service's proxies.

@@ -20,12 +20,12 @@ const SERVICES: [Kind; 3] = [Kind::MeshService, Kind::MeshMultiZoneService, Kind
 const ELSEWHERE: [Kind; 4] = [Kind::MeshPassthrough, Kind::MeshAccessLog, Kind::MeshMetric, Kind::MeshTrace];
 
 /// A service, with the proxies behind it that this control plane knows.
-pub struct CalledService {
+pub struct ServiceWithProxies {
     resource: Arc<Resource>,
     proxies: Vec<Arc<ParsedResource<Dataplane>>>,
 }
 
-impl CalledService {
+impl ServiceWithProxies {
     /// Finds the service with this KRI.
     pub fn find(catalog: &ResourceCatalog, kri: &Kri) -> Option<Self> {
         let all = catalog.list_in(kri.kind().filter(|kind| SERVICES.contains(kind))?, &kri.mesh);

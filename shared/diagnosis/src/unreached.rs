@@ -20,7 +20,7 @@ use crate::{LostProxy, health::insight_of, why::pair::ShutOutCallers};
 
 /// The changes whose proxies count.
 #[derive(Clone, Debug)]
-pub enum ChangeScope {
+pub enum PropagationCheckScope {
     /// All changes so far.
     All,
     /// The change that one revision has made.
@@ -31,7 +31,7 @@ pub enum ChangeScope {
     Namespace(String),
 }
 
-impl ChangeScope {
+impl PropagationCheckScope {
     /// Returns the changed resources, before and after each change. `None` if they can be any.
     fn versions<'a>(&self, view: &'a StoreView) -> Option<Vec<&'a Arc<Resource>>> {
         match self {
@@ -65,7 +65,12 @@ impl ChangeScope {
 }
 
 /// Returns the value of [`PropagationStatus::unreached`].
-pub fn of(catalog: &ResourceCatalog, answer: &PropagationStatus, lost: &[LostProxy], scope: &ChangeScope) -> BTreeMap<String, ProxySample> {
+pub fn of(
+    catalog: &ResourceCatalog,
+    answer: &PropagationStatus,
+    lost: &[LostProxy],
+    scope: &PropagationCheckScope,
+) -> BTreeMap<String, ProxySample> {
     let offline = answer.zones.iter().filter(|zone| zone.offline.count > 0 || !lost.is_empty());
     let offline = offline.map(|zone| (&zone.zone, Some(&zone.offline)));
     let zones = Vec::from_iter(offline.chain(answer.unknown.iter().map(|missing| (&missing.zone, None))));
@@ -171,14 +176,15 @@ mod tests {
         let answer = serde_json::from_value(json!({"zones": [east], "unknown": [{"zone": "west", "reason": ""}]})).unwrap();
         let catalog = mesh.catalog();
         let names = |scope| Vec::from_iter(of(&catalog, &answer, &[], &scope).into_values().flat_map(|proxies| proxies.names));
-        let policy = |name| ChangeScope::Resources([ResourceKey::new(Kind::MeshTrafficPermission, "default", name).unwrap()].into());
-        for scope in [ChangeScope::Revision(catalog.durable.revision()), policy("gone")] {
+        let policy =
+            |name| PropagationCheckScope::Resources([ResourceKey::new(Kind::MeshTrafficPermission, "default", name).unwrap()].into());
+        for scope in [PropagationCheckScope::Revision(catalog.durable.revision()), policy("gone")] {
             assert_eq!(names(scope), ["new-1", "backend-west"]);
         }
-        for scope in [ChangeScope::All, policy("frontend"), policy("unknown")] {
+        for scope in [PropagationCheckScope::All, policy("frontend"), policy("unknown")] {
             assert_eq!(names(scope), ["new-1", "frontend-1", "backend-west"]);
         }
-        assert_eq!(names(ChangeScope::Namespace("shop".to_owned())), ["new-1"]);
+        assert_eq!(names(PropagationCheckScope::Namespace("shop".to_owned())), ["new-1"]);
     }
 
     #[test]
@@ -187,7 +193,10 @@ mod tests {
         let labels = [(ZONE, "west"), (ursa_model::labels::STAND_IN, "true")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         mesh.proxy("at-kuma", labels.into(), json!({"address": "192.0.2.9"}));
         let answer = serde_json::from_value(json!({"unknown": [{"zone": "west", "reason": ""}]})).unwrap();
-        assert_eq!(of(&mesh.catalog(), &answer, &[], &ChangeScope::All)["west"].names, ["backend-west"]);
+        assert_eq!(
+            of(&mesh.catalog(), &answer, &[], &PropagationCheckScope::All)["west"].names,
+            ["backend-west"]
+        );
     }
 
     #[test]
@@ -216,7 +225,12 @@ mod tests {
             mesh.catalog(),
             serde_json::from_value(json!({"zones": [{"zone": "east"}]})).unwrap(),
         );
-        let found = of(&catalog, &answer, &lost, &ChangeScope::Revision(catalog.durable.revision()));
+        let found = of(
+            &catalog,
+            &answer,
+            &lost,
+            &PropagationCheckScope::Revision(catalog.durable.revision()),
+        );
         assert_eq!(
             Vec::from_iter(found.into_values().flat_map(|proxies| proxies.names)),
             ["selected", "older"]

@@ -15,7 +15,7 @@ use serde_json::Value;
 pub use crate::release::UrsaRelease;
 use crate::{
     Kind, Labels,
-    request_rules::{self, OldZoneFallback},
+    request_rules::{self, OldZonePolicyFallback},
 };
 
 #[cfg(test)]
@@ -141,11 +141,11 @@ pub fn unknown_to(release: UrsaRelease) -> impl Iterator<Item = &'static Release
 }
 
 /// Returns the form in which a zone of this release gets a policy. Pass [`UrsaRelease::V0_1`] for Kuma.
-pub fn fallback(release: UrsaRelease, kind: Kind, spec: &Value) -> OldZoneFallback {
+pub fn fallback(release: UrsaRelease, kind: Kind, spec: &Value) -> OldZonePolicyFallback {
     let is_ignored =
         |one: &ReleaseCapability| one.kind == kind && matches!(one.part, CapabilityScope::Field(..)) && one.is_used(&Labels::new(), spec);
     match unknown_to(release).any(is_ignored) {
         true => request_rules::fallback(kind, spec),
-        false => OldZoneFallback::Unchanged,
+        false => OldZonePolicyFallback::Unchanged,
     }
 }

@@ -9,7 +9,7 @@ use crate::hash::MAX_NAME;
 
 /// Why a string is not a valid name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidName {
+pub enum InvalidNameError {
     #[error("cannot be empty")]
     Empty,
     #[error("value length must less or equal {0}")]
@@ -59,34 +59,34 @@ pub fn is_address(text: &str) -> bool {
 }
 
 /// Checks the name of a resource on a write. It must be an RFC 1123 subdomain of 1..=253 bytes.
-pub fn check_resource_name(s: &str) -> Result<(), InvalidName> {
+pub fn check_resource_name(s: &str) -> Result<(), InvalidNameError> {
     if s.is_empty() {
-        return Err(InvalidName::Empty);
+        return Err(InvalidNameError::Empty);
     }
     if s.len() > MAX_NAME {
-        return Err(InvalidName::TooLong(MAX_NAME));
+        return Err(InvalidNameError::TooLong(MAX_NAME));
     }
     if is_dns1123_subdomain(s) {
         Ok(())
     } else {
-        Err(InvalidName::NotSubdomain)
+        Err(InvalidNameError::NotSubdomain)
     }
 }
 
 /// Checks a stored name or a reference to a mesh. This is less strict than the check on a write: it allows 1..=253 bytes of `[0-9a-z-_.]`.
-pub fn check_stored_name(s: &str) -> Result<(), InvalidName> {
+pub fn check_stored_name(s: &str) -> Result<(), InvalidNameError> {
     if s.is_empty() {
-        return Err(InvalidName::Empty);
+        return Err(InvalidNameError::Empty);
     }
     if s.len() > MAX_NAME {
-        return Err(InvalidName::TooLong(MAX_NAME));
+        return Err(InvalidNameError::TooLong(MAX_NAME));
     }
     if s.bytes()
         .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'_' | b'.'))
     {
         Ok(())
     } else {
-        Err(InvalidName::NotMeshRef)
+        Err(InvalidNameError::NotMeshRef)
     }
 }
 
@@ -102,24 +102,24 @@ impl ZoneName {
 }
 
 impl FromStr for ZoneName {
-    type Err = InvalidName;
+    type Err = InvalidNameError;
 
-    fn from_str(s: &str) -> Result<Self, InvalidName> {
+    fn from_str(s: &str) -> Result<Self, InvalidNameError> {
         if s.is_empty() {
-            return Err(InvalidName::Empty);
+            return Err(InvalidNameError::Empty);
         }
         if is_dns1035_label(s) {
             Ok(Self(s.into()))
         } else {
-            Err(InvalidName::NotLabel)
+            Err(InvalidNameError::NotLabel)
         }
     }
 }
 
 impl TryFrom<String> for ZoneName {
-    type Error = InvalidName;
+    type Error = InvalidNameError;
 
-    fn try_from(s: String) -> Result<Self, InvalidName> {
+    fn try_from(s: String) -> Result<Self, InvalidNameError> {
         s.parse()
     }
 }
@@ -144,8 +144,8 @@ mod tests {
     fn resource_and_zone_names_are_validated() {
         assert!(is_dns1035_label("east-1") && !is_dns1035_label("1east") && !is_dns1035_label("east-") && !is_dns1035_label(""));
         assert!(is_dns1123_subdomain("a.b-c.9") && !is_dns1123_subdomain("a..b") && !is_dns1123_subdomain("A"));
-        assert_eq!(check_resource_name(""), Err(InvalidName::Empty));
-        assert_eq!(check_resource_name(&"a".repeat(254)), Err(InvalidName::TooLong(253)));
+        assert_eq!(check_resource_name(""), Err(InvalidNameError::Empty));
+        assert_eq!(check_resource_name(&"a".repeat(254)), Err(InvalidNameError::TooLong(253)));
         assert!(check_stored_name("old_mesh").is_ok() && check_resource_name("old_mesh").is_err());
         assert!("West".parse::<ZoneName>().is_err() && "west".parse::<ZoneName>().is_ok());
     }

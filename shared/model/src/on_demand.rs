@@ -33,20 +33,21 @@ pub struct LoadedServices {
 pub struct LoadedService {
     /// The service's KRI, without a section.
     pub kri: String,
-    pub cause: LoadCause,
+    pub cause: ServiceLoadCause,
 }
 
 /// Why a proxy has loaded a service. If several causes apply, the one that is declared first in this enum is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum LoadCause {
+#[schemars(rename = "LoadCause")]
+pub enum ServiceLoadCause {
     Called,
     Remembered,
     Permitted,
     Kept,
 }
 
-impl LoadCause {
+impl ServiceLoadCause {
     /// Describes the cause for display.
     pub fn text(self) -> &'static str {
         match self {

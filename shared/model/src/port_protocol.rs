@@ -73,7 +73,7 @@ pub fn suggested_by(name: &str) -> Option<&'static str> {
 
 /// The fields of a Service's TCP port that bear on its protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ProtocolFields<'a> {
+pub struct PortProtocolFields<'a> {
     pub number: u32,
     pub name: &'a str,
     pub target: TargetPort,
@@ -81,7 +81,7 @@ pub struct ProtocolFields<'a> {
     pub declared: Option<&'static str>,
 }
 
-impl ProtocolFields<'_> {
+impl PortProtocolFields<'_> {
     /// Whether the port or its target has the usual number of TLS, a database or a broker.
     pub fn has_tcp_number(&self) -> bool {
         TCP_PORTS.contains(&self.number) || matches!(&self.target, TargetPort::Number(target) if TCP_PORTS.contains(target))
@@ -114,13 +114,13 @@ impl ProtocolFields<'_> {
 
 /// A protocol for one port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PortDeclaration {
+pub struct PortProtocolDeclaration {
     pub service: String,
     pub port: u32,
     pub protocol: &'static str,
 }
 
-impl PortDeclaration {
+impl PortProtocolDeclaration {
     /// Returns the port's name for messages, such as `web:80`.
     pub fn title(&self) -> String {
         format!("{}:{}", self.service, self.port)
@@ -128,9 +128,9 @@ impl PortDeclaration {
 }
 
 /// Returns the command line that declares the protocols of some ports in one namespace. `kubectl` is the program with its first flags.
-pub fn declare_command(kubectl: &str, namespace: &str, ports: &[PortDeclaration]) -> String {
+pub fn declare_command(kubectl: &str, namespace: &str, ports: &[PortProtocolDeclaration]) -> String {
     let mut annotations = BTreeMap::<&str, String>::new();
-    for PortDeclaration { service, port, protocol } in ports {
+    for PortProtocolDeclaration { service, port, protocol } in ports {
         *annotations.entry(service).or_default() += &format!(" {port}{ANNOTATION}={protocol}");
     }
     let mut services = BTreeMap::<String, String>::new();
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn ports_with_one_target_get_a_protocol_only_if_they_agree() {
-        let port = |number, name, target, declared| ProtocolFields {
+        let port = |number, name, target, declared| PortProtocolFields {
             number,
             name,
             target: TargetPort::Number(target),
@@ -186,11 +186,12 @@ mod tests {
 
     #[test]
     fn command_annotates_each_service_only_with_its_own_ports() {
-        let ports = [("cart", 80, "http"), ("web", 80, "http"), ("queue", 7000, TCP)].map(|(service, port, protocol)| PortDeclaration {
-            service: service.to_owned(),
-            port,
-            protocol,
-        });
+        let ports =
+            [("cart", 80, "http"), ("web", 80, "http"), ("queue", 7000, TCP)].map(|(service, port, protocol)| PortProtocolDeclaration {
+                service: service.to_owned(),
+                port,
+                protocol,
+            });
         let start = "kubectl -n shop annotate --field-manager=ursactl service";
         assert_eq!(
             declare_command("kubectl", "shop", &ports),

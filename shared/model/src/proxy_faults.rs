@@ -3,7 +3,7 @@
 //! | label | value | source |
 //! |---|---|---|
 //! | `faults.ursa.io/proxy` | `disconnected` | the zone control plane |
-//! | `faults.ursa.io/port-8080` | a [`PortFault`] | the sidecar |
+//! | `faults.ursa.io/port-8080` | a [`InboundPortFault`] | the sidecar |
 //! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
 //! | `faults.ursa.io/address` | `lost` | the sidecar |
 //! | `faults.ursa.io/collector` | `failing` | the sidecar |
@@ -33,7 +33,7 @@ pub const CAPTURES_ALL: (&str, &str) = ("ursa.io/redirected", "all");
 /// Why the application behind an inbound takes no connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum PortFault {
+pub enum InboundPortFault {
     NotListening,
     /// The application listens only on a loopback address, and its sidecar calls another address.
     LoopbackOnly,
@@ -41,7 +41,7 @@ pub enum PortFault {
     NotAccepting,
 }
 
-impl PortFault {
+impl InboundPortFault {
     const ALL: [Self; 3] = [Self::NotListening, Self::LoopbackOnly, Self::NotAccepting];
 
     fn name(self) -> &'static str {

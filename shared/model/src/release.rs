@@ -61,14 +61,14 @@ impl UrsaRelease {
 /// The error for a text that does not begin with two numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("must be a version such as 0.4")]
-pub struct InvalidRelease;
+pub struct ParseReleaseError;
 
 impl FromStr for UrsaRelease {
-    type Err = InvalidRelease;
+    type Err = ParseReleaseError;
 
-    fn from_str(text: &str) -> Result<Self, InvalidRelease> {
+    fn from_str(text: &str) -> Result<Self, ParseReleaseError> {
         let mut numbers = text.split('.').map(|number| number.parse().ok());
-        let (major, minor) = numbers.next().flatten().zip(numbers.next().flatten()).ok_or(InvalidRelease)?;
+        let (major, minor) = numbers.next().flatten().zip(numbers.next().flatten()).ok_or(ParseReleaseError)?;
         Ok(Self(major, minor))
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const NO_AUDIENCE: &str = "ursa:this-zone-cannot-check-claims";
 
 /// The form in which KDS sends a policy to a zone that cannot authorize single requests.
 #[derive(Debug, PartialEq)]
-pub enum OldZoneFallback {
+pub enum OldZonePolicyFallback {
     /// The policy is sent unchanged, because it has no rules for individual requests.
     Unchanged,
     Stricter(Value),
@@ -31,23 +31,23 @@ pub enum OldZoneFallback {
 }
 
 /// Returns the form in which a policy is sent to a zone that cannot authorize individual requests.
-pub fn fallback(kind: Kind, spec: &Value) -> OldZoneFallback {
+pub fn fallback(kind: Kind, spec: &Value) -> OldZonePolicyFallback {
     let stricter = match kind {
         Kind::MeshTrafficPermission => serde::Deserialize::deserialize(spec).ok().and_then(permission),
         Kind::MeshHTTPRoute => serde::Deserialize::deserialize(spec).ok().and_then(route),
         Kind::MeshJWT => serde::Deserialize::deserialize(spec).ok().and_then(tokens),
         _ => None,
     };
-    stricter.unwrap_or(OldZoneFallback::Unchanged)
+    stricter.unwrap_or(OldZonePolicyFallback::Unchanged)
 }
 
-fn stricter(spec: &impl serde::Serialize) -> OldZoneFallback {
-    serde_json::to_value(spec).map_or(OldZoneFallback::Withheld, OldZoneFallback::Stricter)
+fn stricter(spec: &impl serde::Serialize) -> OldZonePolicyFallback {
+    serde_json::to_value(spec).map_or(OldZonePolicyFallback::Withheld, OldZonePolicyFallback::Stricter)
 }
 
 /// Builds the stricter form of a permission. Entries that allow only specific requests are removed. A caller that is denied some requests
 /// is denied all requests. A rule with external authorization denies every caller.
-fn permission(mut policy: MeshTrafficPermission) -> Option<OldZoneFallback> {
+fn permission(mut policy: MeshTrafficPermission) -> Option<OldZonePolicyFallback> {
     policy.rules.iter().find(|rule| rule.default.decides_requests())?;
     let mut denies_everybody = false;
     for PermissionRule { default: lists } in &mut policy.rules {
@@ -69,7 +69,7 @@ fn permission(mut policy: MeshTrafficPermission) -> Option<OldZoneFallback> {
     }
     policy.rules.retain(|rule| rule.default != PermissionConf::default());
     Some(if policy.rules.is_empty() {
-        OldZoneFallback::Withheld
+        OldZonePolicyFallback::Withheld
     } else {
         stricter(&policy)
     })
@@ -88,7 +88,7 @@ fn everybody() -> Vec<PermissionMatch> {
 }
 
 /// Makes each provider that requires claims refuse every token.
-fn tokens(mut policy: MeshJwt) -> Option<OldZoneFallback> {
+fn tokens(mut policy: MeshJwt) -> Option<OldZonePolicyFallback> {
     let mut is_changed = false;
     let providers = policy.rules.iter_mut().flat_map(|rule| rule.default.providers.iter_mut().flatten());
     for provider in providers.filter(|provider| !provider.claims.is_empty()) {
@@ -100,7 +100,7 @@ fn tokens(mut policy: MeshJwt) -> Option<OldZoneFallback> {
 }
 
 /// Removes the backends of each rule that has external authorization. The rule keeps its matches, so the gateway responds to those requests with 500.
-fn route(mut policy: MeshHTTPRoute) -> Option<OldZoneFallback> {
+fn route(mut policy: MeshHTTPRoute) -> Option<OldZonePolicyFallback> {
     let mut is_changed = false;
     let rules = policy.to.iter_mut().flat_map(|to| &mut to.rules);
     for rule in rules.filter(|rule| rule.default.external_auth().next().is_some()) {
@@ -124,7 +124,7 @@ mod tests {
         json!({"type": "Exact", "value": format!("spiffe://td/{name}")})
     }
 
-    fn of(lists: Value) -> OldZoneFallback {
+    fn of(lists: Value) -> OldZonePolicyFallback {
         fallback(Kind::MeshTrafficPermission, &json!({"rules": [{"default": lists}]}))
     }
 
@@ -134,10 +134,10 @@ mod tests {
 
     #[test]
     fn fallback_permission_allows_less_and_denies_more() {
-        assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), OldZoneFallback::Unchanged);
+        assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), OldZonePolicyFallback::Unchanged);
         assert_eq!(
             of(json!({"allow": [{"spiffeID": id("a"), "method": "GET"}]})),
-            OldZoneFallback::Withheld
+            OldZonePolicyFallback::Withheld
         );
         let mixed = of(json!({
             "allow": [{"spiffeID": id("a")}, {"spiffeID": id("b"), "grpc": {"service": "a.B"}}],
@@ -145,7 +145,7 @@ mod tests {
             "deny": [{"spiffeID": id("c"), "method": "POST"}],
         }));
         let wanted = json!({"allow": [{"spiffeID": id("a")}], "deny": [{"spiffeID": id("c")}]});
-        assert_eq!(mixed, OldZoneFallback::Stricter(json!({"rules": [{"default": wanted}]})));
+        assert_eq!(mixed, OldZonePolicyFallback::Stricter(json!({"rules": [{"default": wanted}]})));
     }
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
             json!({"externalAuth": auth(), "allow": [{"spiffeID": id("a")}]}),
             json!({"deny": [{"method": "DELETE"}]}),
         ] {
-            let OldZoneFallback::Stricter(spec) = of(lists) else {
+            let OldZonePolicyFallback::Stricter(spec) = of(lists) else {
                 panic!("it is sent")
             };
             assert_eq!(spec["rules"][0]["default"]["deny"].as_array().unwrap().len(), 39);
@@ -168,7 +168,7 @@ mod tests {
         let rule = |filters: Value| json!({"matches": [{}], "default": {"filters": filters, "backendRefs": [auth()["backendRef"]]}});
         let rules = [rule(json!([{"type": "ExternalAuth", "externalAuth": auth()}])), rule(json!([]))];
         let spec = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": {"a": "b"}}, "rules": rules}]});
-        let OldZoneFallback::Stricter(spec) = fallback(Kind::MeshHTTPRoute, &spec) else {
+        let OldZonePolicyFallback::Stricter(spec) = fallback(Kind::MeshHTTPRoute, &spec) else {
             panic!("it is sent")
         };
         assert_eq!(spec["to"][0]["rules"][0]["default"], json!({"filters": [], "backendRefs": []}));

@@ -11,7 +11,7 @@ use crate::{
     json::CompactJson,
     kind::{Kind, KindScope, ResourceSpec},
     labels::{self, Labels, ResourceOrigin},
-    name::{self, InvalidName},
+    name::{self, InvalidNameError},
     read,
 };
 
@@ -37,23 +37,23 @@ struct RawKey {
 
 /// Why a kind, mesh and name do not form a valid key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidKey {
+pub enum InvalidResourceKey {
     #[error("name {0}")]
-    Name(InvalidName),
+    Name(InvalidNameError),
     #[error("mesh {0}")]
-    Mesh(InvalidName),
+    Mesh(InvalidNameError),
     #[error("{0} is not in a mesh")]
     NotInMesh(Kind),
 }
 
 impl ResourceKey {
     /// Creates a key. Checks that `mesh` fits the kind's scope, and that the names are valid as stored names. A write has stricter rules for names.
-    pub fn new(kind: Kind, mesh: &str, name: &str) -> Result<Self, InvalidKey> {
-        name::check_stored_name(name).map_err(InvalidKey::Name)?;
+    pub fn new(kind: Kind, mesh: &str, name: &str) -> Result<Self, InvalidResourceKey> {
+        name::check_stored_name(name).map_err(InvalidResourceKey::Name)?;
         match kind.descriptor().scope {
-            KindScope::Mesh => name::check_stored_name(mesh).map_err(InvalidKey::Mesh)?,
+            KindScope::Mesh => name::check_stored_name(mesh).map_err(InvalidResourceKey::Mesh)?,
             KindScope::Global if mesh.is_empty() => {}
-            KindScope::Global => return Err(InvalidKey::NotInMesh(kind)),
+            KindScope::Global => return Err(InvalidResourceKey::NotInMesh(kind)),
         }
         Ok(Self {
             kind,
@@ -63,7 +63,7 @@ impl ResourceKey {
     }
 
     /// The key of the Mesh resource itself.
-    pub fn mesh_itself(mesh: &str) -> Result<Self, InvalidKey> {
+    pub fn mesh_itself(mesh: &str) -> Result<Self, InvalidResourceKey> {
         Self::new(Kind::Mesh, "", mesh)
     }
 
@@ -90,15 +90,15 @@ impl ResourceKey {
     }
 
     /// Returns a key with the same kind and mesh and another name. Fails like [`ResourceKey::new`].
-    pub fn renamed(&self, name: &str) -> Result<Self, InvalidKey> {
+    pub fn renamed(&self, name: &str) -> Result<Self, InvalidResourceKey> {
         Self::new(self.kind, &self.mesh, name)
     }
 }
 
 impl TryFrom<RawKey> for ResourceKey {
-    type Error = InvalidKey;
+    type Error = InvalidResourceKey;
 
-    fn try_from(raw: RawKey) -> Result<Self, InvalidKey> {
+    fn try_from(raw: RawKey) -> Result<Self, InvalidResourceKey> {
         Self::new(raw.kind, &raw.mesh, &raw.name)
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::{
     kind::{Kind, SpecEncoding},
     labels::{Labels, MAX_LABELS},
-    resource::{InvalidKey, ResourceKey},
+    resource::{InvalidResourceKey, ResourceKey},
     validate::FieldViolations,
 };
 use ursa_proto::kds::{KumaResource, kuma_resource::Meta};
@@ -37,7 +37,7 @@ pub enum Error {
     #[error("more than {MAX_LABELS} labels")]
     Labels,
     #[error(transparent)]
-    Key(#[from] InvalidKey),
+    Key(#[from] InvalidResourceKey),
     #[error("{key}: {source}")]
     Invalid { key: ResourceKey, source: FieldViolations },
 }
@@ -154,7 +154,7 @@ pub fn kds_name(mesh: &str, name: &str) -> String {
 }
 
 /// Parses a KDS name into a key. It splits at the last dot, as Kuma does. A name without a dot has no mesh. Fails like [`ResourceKey::new`].
-pub fn parse_kds_name(kind: Kind, text: &str) -> Result<ResourceKey, InvalidKey> {
+pub fn parse_kds_name(kind: Kind, text: &str) -> Result<ResourceKey, InvalidResourceKey> {
     let (name, mesh) = text.rsplit_once('.').unwrap_or((text, ""));
     ResourceKey::new(kind, mesh, name)
 }

@@ -30,7 +30,7 @@ mod tests;
 mod verifier;
 
 pub use claims::{DataplaneClaims, TokenClaims, UserClaims, ZoneClaims};
-pub use key::{KeyError, SigningKey, VerifyingKey};
+pub use key::{SigningKey, TokenKeyError, VerifyingKey};
 pub use stored::{KeysAndRevocations, TokenSecretFamily};
 pub use summary::TokenSummary;
 pub use verifier::{SecretsVersion, TokenVerifier, VerifierCache};
@@ -100,7 +100,7 @@ pub enum Error {
 
 /// Why a token cannot be issued.
 #[derive(Debug, thiserror::Error)]
-pub enum IssueError {
+pub enum TokenIssueError {
     #[error("token would be longer than {MAX_TOKEN_BYTES} bytes")]
     TooLong,
     #[error("a validity of {0:?} is not possible")]
@@ -158,7 +158,7 @@ pub fn issue<C: TokenClaims>(
     claims: &C,
     valid_for: std::time::Duration,
     now: OffsetDateTime,
-) -> Result<IssuedToken, IssueError> {
+) -> Result<IssuedToken, TokenIssueError> {
     issue_with_id(key, key_id, claims, valid_for, now, None)
 }
 
@@ -173,12 +173,14 @@ pub fn issue_with_id<C: TokenClaims>(
     valid_for: std::time::Duration,
     now: OffsetDateTime,
     jti: Option<String>,
-) -> Result<IssuedToken, IssueError> {
+) -> Result<IssuedToken, TokenIssueError> {
     if key_id.is_empty() || key_id.len() > MAX_KEY_ID_BYTES {
-        return Err(IssueError::KeyId(key_id.chars().take(32).collect()));
+        return Err(TokenIssueError::KeyId(key_id.chars().take(32).collect()));
     }
     let life = Duration::try_from(valid_for).ok().filter(|life| *life >= Duration::SECOND);
-    let expires_at = life.and_then(|life| now.checked_add(life)).ok_or(IssueError::Validity(valid_for))?;
+    let expires_at = life
+        .and_then(|life| now.checked_add(life))
+        .ok_or(TokenIssueError::Validity(valid_for))?;
     let begin = now.saturating_sub(BACKDATE).unix_timestamp();
     let jti = claims.id().or(jti).unwrap_or_else(|| Uuid::new_v4().to_string());
     let registered = Registered {
@@ -195,9 +197,9 @@ pub fn issue_with_id<C: TokenClaims>(
         private: claims,
         registered,
     };
-    let token = jsonwebtoken::encode(&header, &payload, &key.encoding_key()).map_err(IssueError::Sign)?;
+    let token = jsonwebtoken::encode(&header, &payload, &key.encoding_key()).map_err(TokenIssueError::Sign)?;
     if token.len() > MAX_TOKEN_BYTES {
-        return Err(IssueError::TooLong);
+        return Err(TokenIssueError::TooLong);
     }
     Ok(IssuedToken { token, jti, expires_at })
 }
@@ -221,7 +223,7 @@ pub struct ValidatedToken<C> {
 /// Returns the first failed check. The order of checks is: format, algorithm, key, signature, time, revocation, kind.
 pub fn validate<C: TokenClaims>(
     token: &str,
-    keys: &KeySet,
+    keys: &TokenKeySet,
     revoked: &Revocations,
     now: OffsetDateTime,
 ) -> Result<ValidatedToken<C>, Error> {
@@ -414,9 +416,9 @@ impl LowercaseClaims {
 
 /// Keys that tokens of one kind (and mesh) may be signed with. A zone's own keys have the same ids as those of the global control plane.
 #[derive(Clone, Debug, Default)]
-pub struct KeySet(Vec<(String, VerifyingKey)>);
+pub struct TokenKeySet(Vec<(String, VerifyingKey)>);
 
-impl KeySet {
+impl TokenKeySet {
     /// Creates an empty set, which accepts no token.
     pub fn new() -> Self {
         Self::default()
@@ -447,7 +449,7 @@ impl KeySet {
     }
 }
 
-impl<I: Into<String>> FromIterator<(I, VerifyingKey)> for KeySet {
+impl<I: Into<String>> FromIterator<(I, VerifyingKey)> for TokenKeySet {
     fn from_iter<T: IntoIterator<Item = (I, VerifyingKey)>>(keys: T) -> Self {
         Self(keys.into_iter().map(|(id, key)| (id.into(), key)).collect())
     }
@@ -455,14 +457,14 @@ impl<I: Into<String>> FromIterator<(I, VerifyingKey)> for KeySet {
 
 /// A fact about a signing key. It is an entry of a list of revocations, where Kuma and earlier releases ignore it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyMark {
+pub enum SigningKeyMarker {
     /// No token is renewed while the key is stored.
     Leaked,
     /// A rotation has removed the key, and a restore must not bring it back.
     Removed,
 }
 
-impl KeyMark {
+impl SigningKeyMarker {
     fn entry(self, key: &VerifyingKey) -> String {
         match self {
             Self::Leaked => format!("leaked-key:{}", key.fingerprint()),
@@ -495,12 +497,12 @@ impl Revocations {
     }
 
     /// Adds a mark for `key`.
-    pub fn mark(&mut self, mark: KeyMark, key: &VerifyingKey) {
+    pub fn mark(&mut self, mark: SigningKeyMarker, key: &VerifyingKey) {
         self.0.insert(mark.entry(key));
     }
 
     /// Whether the list has this mark for `key`.
-    pub fn has_mark(&self, mark: KeyMark, key: &VerifyingKey) -> bool {
+    pub fn has_mark(&self, mark: SigningKeyMarker, key: &VerifyingKey) -> bool {
         self.0.contains(&mark.entry(key))
     }
 

@@ -30,7 +30,7 @@ use ursa_rest::{ApiRoute, Error, RawHandlerResult, RequestContext, TypedBody, ro
 use ursa_runtime::{config, error::ErrorChain, lease::within, tls::ServerCa};
 use ursa_state::{
     Changeset, RequestId, StoreView, WriteOp,
-    records::{self, RecordKind},
+    records::{self, InternalRecordKind},
 };
 use ursa_store::backup::StateExport;
 
@@ -46,7 +46,7 @@ const BUFFERED_CHUNKS: usize = 4;
 const STALLED: Duration = Duration::from_secs(60);
 
 /// The Config whose modification time is that of the last complete backup.
-const LAST: &str = RecordKind::LastBackup.name();
+const LAST: &str = InternalRecordKind::LastBackup.name();
 /// Timeout for recording a backup. A backup also works without a quorum, and is then not recorded.
 const RECORDING: Duration = Duration::from_secs(2);
 

@@ -13,11 +13,11 @@ use ursa_runtime::{
     config::RedactedValue,
     heartbeat,
     lease::within,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
     text,
     tls::read_pem,
 };
-use ursa_store::{ClusterConfig, NodeTls, PeerNode, QuorumContact, RaftRole, Store};
+use ursa_store::{AuthenticatedPeer, ClusterConfig, NodeTls, QuorumContact, RaftRole, Store};
 use ursa_sync::QuorumMonitor;
 
 use crate::config::{ClusterSettings, FirstStartSetting};
@@ -71,10 +71,10 @@ pub(crate) fn join_token(cluster: &ClusterSettings, data_dir: &Path) -> Result<O
 }
 
 /// Converts the configured action for an empty data folder to the store's type.
-pub(crate) fn first_start(cluster: &ClusterSettings) -> ursa_store::FirstStart {
+pub(crate) fn first_start(cluster: &ClusterSettings) -> ursa_store::FirstStartMode {
     match cluster.first_start {
-        FirstStartSetting::Found => ursa_store::FirstStart::Found,
-        FirstStartSetting::Wait | FirstStartSetting::Join => ursa_store::FirstStart::WaitToBeAdded,
+        FirstStartSetting::Found => ursa_store::FirstStartMode::Found,
+        FirstStartSetting::Wait | FirstStartSetting::Join => ursa_store::FirstStartMode::WaitToBeAdded,
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn first_start(cluster: &ClusterSettings) -> ursa_store::FirstStart {
 pub(crate) fn store_config(cluster: &ClusterSettings, data_dir: &Path, tasks: &TaskGroup) -> Result<ClusterConfig> {
     let (sender, tls) = watch::channel(Arc::new(node_tls(cluster)?));
     let files = cluster.clone();
-    tasks.spawn("node-certificate", OnExit::Shutdown, |cancel| async move {
+    tasks.spawn("node-certificate", TaskExitPolicy::Shutdown, |cancel| async move {
         let mut ticker = heartbeat::every(RENEWAL, &cancel);
         while ticker.tick().await {
             let files = files.clone();
@@ -112,7 +112,7 @@ pub(crate) fn store_config(cluster: &ClusterSettings, data_dir: &Path, tasks: &T
 
 /// Returns the id of the peer node that sent a request to the cluster listener.
 pub(crate) fn node_of(extensions: &tonic::Extensions) -> Option<u64> {
-    extensions.get::<PeerNode>().map(|peer| peer.id)
+    extensions.get::<AuthenticatedPeer>().map(|peer| peer.id)
 }
 
 /// Tells the KDS server whether this node has contact with a quorum.

@@ -23,7 +23,7 @@ mod timings;
 pub use encryption::EncryptionConfig;
 pub use events::EventsConfig;
 pub use history::HistoryConfig;
-pub use links::LinksConfig;
+pub use links::ExternalLinksConfig;
 pub use login::AuthConfig;
 pub use store::StoreLimits;
 pub(crate) use timings::{Timing, apply};

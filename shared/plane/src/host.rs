@@ -16,15 +16,15 @@ use ursa_diagnosis::check::production;
 use ursa_model::Kind;
 use ursa_rest::{ApiContext, ApiRoute, EnrolmentEndpoint, GuiFiles, ServerInfo, oidc::OidcVerifier};
 use ursa_runtime::{
-    Backoff, CancellationToken, PropagationLog, Readiness, ReadinessGuard, SharedRegistry, descriptors,
+    Backoff, CancellationToken, PropagationLog, Readiness, ReadinessGuard, SharedMetricsRegistry, descriptors,
     diagnostics::{self, new_registry_of},
     error::ErrorChain,
     fs,
     serve::{self, ListenerLimits, ListenerMetricFamilies},
-    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
+    tasks::{ExitStatus, ProcessStopReason, TaskExitPolicy, TaskGroup},
     tls::{self, ServerCa, ServerTls, TlsVersions},
 };
-use ursa_state::{ControlPlaneRole, HistoryId, ObservedTier, events::EventRecorder};
+use ursa_state::{ControlPlaneRole, HistoryId, ObservedStateStore, events::EventRecorder};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 
 use crate::{
@@ -69,7 +69,7 @@ pub struct ProcessConfig {
     pub encryption: EncryptionConfig,
     pub events: config::EventsConfig,
     pub login: config::AuthConfig,
-    pub links: config::LinksConfig,
+    pub links: config::ExternalLinksConfig,
     /// The addresses at which clients reach this control plane. They are used for the server certificate.
     pub addresses: Vec<SocketAddr>,
     /// The metrics of all listeners, including those that the program opens before the host.
@@ -81,7 +81,7 @@ pub struct ControlPlaneProcess {
     /// Task group for the servers and for everything that serves clients, zones and proxies. At shutdown, these tasks stop first.
     pub tasks: TaskGroup,
     pub readiness: Readiness,
-    pub registry: SharedRegistry,
+    pub registry: SharedMetricsRegistry,
     pub stages: PropagationLog,
     pub tls: Arc<ServerTls>,
     pub plane: ControlPlane,
@@ -90,10 +90,10 @@ pub struct ControlPlaneProcess {
     /// Identifies this process; it changes with every start.
     pub instance_id: String,
     /// The settings that `ursactl check --production` reads. The program completes them before it serves.
-    pub production: production::ProductionSettings,
+    pub production: production::ProductionCheckSettings,
     data_dir: PathBuf,
     login: config::AuthConfig,
-    links: config::LinksConfig,
+    links: config::ExternalLinksConfig,
     tokens: WatchedTokens,
     phases: ShutdownPhases,
     group: Option<ObservedStateReplicator>,
@@ -170,14 +170,14 @@ async fn open_store(config: &ProcessConfig, cluster: Option<&ClusterSettings>, b
 async fn serve_diagnostics(address: SocketAddr, router: Router, tasks: &TaskGroup) -> Result<()> {
     let listener = bind(address, "diagnostics").await?;
     let serving = tasks.clone();
-    tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
+    tasks.spawn("diagnostics", TaskExitPolicy::Shutdown, move |cancel| {
         serve::http(listener, router, ListenerLimits::default(), serving, cancel)
     });
     Ok(())
 }
 
 /// Registers the metric that names the product, its version and this process.
-fn register_product(registry: &SharedRegistry, instance_id: &str) {
+fn register_product(registry: &SharedMetricsRegistry, instance_id: &str) {
     let about = [
         ("product", "Ursa"),
         ("version", env!("CARGO_PKG_VERSION")),
@@ -190,14 +190,14 @@ fn register_product(registry: &SharedRegistry, instance_id: &str) {
 /// Spawns the tasks that publish the observed state to readers such as the REST API, and that derive events from that state.
 fn follow_observed(plane: &ControlPlane, events: &EventRecorder, tasks: &TaskGroup) {
     let showing = plane.clone();
-    tasks.spawn("observed-shown", OnExit::Shutdown, |cancel| showing.run_shown(cancel));
+    tasks.spawn("observed-shown", TaskExitPolicy::Shutdown, |cancel| showing.run_shown(cancel));
     let (seen, to) = (plane.observed(), events.clone());
-    tasks.spawn("events-of-certificates", OnExit::Ignore, |cancel| {
+    tasks.spawn("events-of-certificates", TaskExitPolicy::Ignore, |cancel| {
         zones::watch_certificates(seen, to, cancel)
     });
     if plane.role == ControlPlaneRole::Global {
         let (seen, to) = (plane.observed(), events.clone());
-        tasks.spawn("events-of-zones", OnExit::Ignore, |cancel| zones::watch(seen, to, cancel));
+        tasks.spawn("events-of-zones", TaskExitPolicy::Ignore, |cancel| zones::watch(seen, to, cancel));
     }
 }
 
@@ -251,7 +251,7 @@ impl ControlPlaneProcess {
             let instance_id = uuid::Uuid::new_v4().to_string();
             register_product(&registry, &instance_id);
             let (observed, group) = match config.role {
-                ControlPlaneRole::Zone => (ObservedTier::default(), None),
+                ControlPlaneRole::Zone => (ObservedStateStore::default(), None),
                 ControlPlaneRole::Global => {
                     let (observed, group) = nodes::group_of(&config, &instance_id, timing, &store, &readiness, &phases.back).await;
                     group.register_metrics(&mut registry.lock());
@@ -263,7 +263,7 @@ impl ControlPlaneProcess {
                 nodes::serve(listener, &store, group.as_ref(), &quotas, &events, &phases.back);
                 nodes::follow(&phases.back, &store, group.as_ref());
                 let (watched, ready, needs_vote) = (store.clone(), readiness.clone(), cluster.ready_with_vote_only);
-                tasks.spawn("readiness", OnExit::Shutdown, move |cancel| {
+                tasks.spawn("readiness", TaskExitPolicy::Shutdown, move |cancel| {
                     cluster::watch_readiness(watched, needs_vote, ready, cancel)
                 });
             }
@@ -276,7 +276,7 @@ impl ControlPlaneProcess {
             failing.0 = None;
             starting.ready();
             info!(revision = store.view().revision(), resources = store.view().len(), "store is open");
-            let kept = kept.map(|kept| kept as Arc<dyn ursa_backend::EventSource>);
+            let kept = kept.map(|kept| kept as Arc<dyn ursa_backend::EventLogReader>);
             let plane = ControlPlane::new(config.role, store, observed)
                 .with_events(kept)
                 .with_clients(&tasks);
@@ -316,8 +316,9 @@ impl ControlPlaneProcess {
     /// Spawns the task that compacts history beyond the configured retention.
     pub fn keep_history(&self, history: &HistoryConfig) {
         let (store, keep) = (self.plane.store.clone(), history.retention());
-        self.tasks
-            .spawn("history", OnExit::Shutdown, move |cancel| retention::run(store, keep, cancel));
+        self.tasks.spawn("history", TaskExitPolicy::Shutdown, move |cancel| {
+            retention::run(store, keep, cancel)
+        });
     }
 
     /// Returns the CA of this control plane's servers with its key, if it was generated in the data folder. Blocks on the disk.
@@ -352,13 +353,13 @@ impl ControlPlaneProcess {
                 };
             }
             let tasks = self.tasks.clone();
-            self.tasks.spawn("defaults", OnExit::Ignore, |cancel| async move {
+            self.tasks.spawn("defaults", TaskExitPolicy::Ignore, |cancel| async move {
                 let stopping = cancel.clone();
                 if let Err(error) = ensure_defaults(&tasks, plane, site, dir, cancel).await
                     && !stopping.is_cancelled()
                 {
                     let (task, error) = ("defaults".to_owned(), format!("{error:#}"));
-                    tasks.stop(StopReason::Failed { task, error });
+                    tasks.stop(ProcessStopReason::Failed { task, error });
                 }
             });
             Ok(())
@@ -368,7 +369,7 @@ impl ControlPlaneProcess {
     /// Spawns a task that creates the token signing key and the default policies for meshes that were not created through the REST API.
     pub fn complete_meshes(&self, site: ControlPlaneMode) {
         let plane = self.plane.clone();
-        self.tasks.spawn("meshes", OnExit::Ignore, |cancel| async move {
+        self.tasks.spawn("meshes", TaskExitPolicy::Ignore, |cancel| async move {
             let mut views = plane.store.subscribe_to(&[Kind::Mesh]);
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
             let mut complete = BTreeSet::new();
@@ -472,7 +473,7 @@ impl ControlPlaneProcess {
             };
             let (tls, serving) = (self.tls.server_config_for(alpn, versions), self.tasks.clone());
             info!(server = name, address = %listener.local_addr().unwrap_or(address), "listening");
-            self.tasks.spawn(name, OnExit::Shutdown, move |cancel| {
+            self.tasks.spawn(name, TaskExitPolicy::Shutdown, move |cancel| {
                 serve::https(listener, tls, router, limits, serving, cancel)
             });
             Ok(())
@@ -502,7 +503,7 @@ impl ControlPlaneProcess {
         let failed = process.stop_reason().is_none();
         if failed {
             let (task, error) = ("start".to_owned(), format!("{error:#}"));
-            process.stop(StopReason::Failed { task, error });
+            process.stop(ProcessStopReason::Failed { task, error });
         }
         let status = running.await;
         if failed { Err(error) } else { Ok(status) }
@@ -540,7 +541,7 @@ async fn ensure_defaults(
     let mut file = TokenFile::in_folder(&dir);
     file.write(&plane.store.view())?;
     let views = plane.store.subscribe_to(&[Kind::GlobalSecret]);
-    tasks.spawn("admin-token", OnExit::Ignore, |cancel| file.follow(views, cancel));
+    tasks.spawn("admin-token", TaskExitPolicy::Ignore, |cancel| file.follow(views, cancel));
     Ok(())
 }
 

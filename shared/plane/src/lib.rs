@@ -38,5 +38,5 @@ const _: () = assert!(
 );
 
 pub use host::{ControlPlaneProcess, ProcessConfig, hostname};
-pub use plane::{ControlPlane, SecondaryStore};
+pub use plane::{ControlPlane, SecondaryResourceStore};
 pub use shutdown::exit_code;

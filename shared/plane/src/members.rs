@@ -9,10 +9,10 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use tracing::info;
-use ursa_api::cluster::MemberResult;
+use ursa_api::cluster::MemberChangeResponse;
 use ursa_rest::{ApiRoute, Error, HandlerResult, RequestContext, TypedBody, reply, routes};
 use ursa_runtime::{address::host_port, config, lease::Deadline};
-use ursa_store::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, Store};
+use ursa_store::{MemberChange, MemberChangeError, MemberChangeOutcome, MemberChangeRefusal, Store};
 
 /// Maximum time that a request waits. A change can take longer, because a new node copies all data before it votes. The client can then repeat the request.
 const WAIT_LIMIT: Duration = Duration::from_secs(50);
@@ -86,14 +86,14 @@ fn member(call: &RequestContext) -> Result<u64, Error> {
     call.param("id").parse().map_err(|_| Error::bad_request("id: it is a whole number"))
 }
 
-fn refused(error: &MemberError) -> Error {
+fn refused(error: &MemberChangeError) -> Error {
     match error {
-        MemberError::Refused(objection) => match objection {
+        MemberChangeError::Refused(objection) => match objection {
             MemberChangeRefusal::NoAddress { .. } | MemberChangeRefusal::BadValidity => Error::bad_request(objection),
             MemberChangeRefusal::NoMember { .. } => Error::not_found("There is no such member: see GET /cluster"),
             objection => Error::conflict(objection),
         },
-        MemberError::Store(error) => {
+        MemberChangeError::Store(error) => {
             tracing::warn!(%error, "the members cannot be changed now");
             Error::unavailable(&ursa_backend::StoreUnavailable {
                 reason: "the store has no quorum or did not answer in time; ask again, a repeat does no harm",
@@ -103,13 +103,13 @@ fn refused(error: &MemberError) -> Error {
     }
 }
 
-async fn change(store: &Store, call: &RequestContext, id: u64, wanted: MemberChange) -> HandlerResult<MemberResult> {
+async fn change(store: &Store, call: &RequestContext, id: u64, wanted: MemberChange) -> HandlerResult<MemberChangeResponse> {
     call.authorize()?;
     let text = format!("{wanted:?}");
     let done = store.change_members(wanted, Deadline::after(WAIT_LIMIT)).await;
     let outcome = done.as_ref().err().map(ToString::to_string).unwrap_or_default();
     info!(target: "audit", event = "members_changed", user = %call.caller.user.name, wanted = text, refused = outcome);
-    let answer = |id, done: &str| MemberResult {
+    let answer = |id, done: &str| MemberChangeResponse {
         id,
         done: done.to_owned(),
         token: None,
@@ -117,7 +117,7 @@ async fn change(store: &Store, call: &RequestContext, id: u64, wanted: MemberCha
     };
     let (status, answer) = match done.map_err(|error| refused(&error))? {
         MemberChangeOutcome::Invited { node, token, until } => {
-            let answer = MemberResult {
+            let answer = MemberChangeResponse {
                 token: Some(token),
                 valid_until: Some(until.rfc3339()),
                 ..answer(if id > 0 { id } else { node }, "invited")
@@ -132,7 +132,7 @@ async fn change(store: &Store, call: &RequestContext, id: u64, wanted: MemberCha
     reply(status, &answer)
 }
 
-async fn invite(store: Store, call: RequestContext, body: TypedBody<InviteRequest>) -> HandlerResult<MemberResult> {
+async fn invite(store: Store, call: RequestContext, body: TypedBody<InviteRequest>) -> HandlerResult<MemberChangeResponse> {
     let InviteRequest { id, address, valid_for } = read(&call, body, None).await?;
     if id == Some(0) {
         return Err(Error::bad_request("id: it is 1 or greater"));
@@ -145,25 +145,25 @@ async fn invite(store: Store, call: RequestContext, body: TypedBody<InviteReques
     change(&store, &call, id.unwrap_or_default(), wanted).await
 }
 
-async fn promote(store: Store, call: RequestContext, body: TypedBody<PromoteRequest>) -> HandlerResult<MemberResult> {
+async fn promote(store: Store, call: RequestContext, body: TypedBody<PromoteRequest>) -> HandlerResult<MemberChangeResponse> {
     let id = member(&call)?;
     let PromoteRequest { instead_of } = read(&call, body, Some(PromoteRequest::default())).await?;
     change(&store, &call, id, MemberChange::Promote { node: id, instead_of }).await
 }
 
-async fn readdress(store: Store, call: RequestContext, body: TypedBody<AddressRequest>) -> HandlerResult<MemberResult> {
+async fn readdress(store: Store, call: RequestContext, body: TypedBody<AddressRequest>) -> HandlerResult<MemberChangeResponse> {
     let id = member(&call)?;
     let AddressRequest { address } = read(&call, body, None).await?;
     let address = host_port(&address).unwrap_or(address);
     change(&store, &call, id, MemberChange::Move { node: id, address }).await
 }
 
-async fn remove(store: Store, call: RequestContext) -> HandlerResult<MemberResult> {
+async fn remove(store: Store, call: RequestContext) -> HandlerResult<MemberChangeResponse> {
     let id = member(&call)?;
     change(&store, &call, id, MemberChange::Remove { node: id }).await
 }
 
-async fn transfer(store: Store, call: RequestContext, body: TypedBody<LeaderRequest>) -> HandlerResult<MemberResult> {
+async fn transfer(store: Store, call: RequestContext, body: TypedBody<LeaderRequest>) -> HandlerResult<MemberChangeResponse> {
     let LeaderRequest { id } = read(&call, body, Some(LeaderRequest::default())).await?;
     change(&store, &call, id.unwrap_or_default(), MemberChange::Transfer { to: id }).await
 }

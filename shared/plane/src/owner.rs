@@ -9,7 +9,7 @@ use std::{fmt, io::ErrorKind, path::Path};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, ResourceOrigin};
-use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
+use ursa_pki::token::{TokenSecretFamily, stored::TokenSecretPurpose};
 use ursa_runtime::fs;
 use ursa_state::{ControlPlaneRole, StoreView};
 
@@ -83,7 +83,7 @@ impl Owner {
         let users = TokenSecretFamily::user();
         let mut keys = view
             .list(Kind::GlobalSecret)
-            .filter(|secret| matches!(users.purpose(secret.name()), Some(SecretPurpose::Key { .. })));
+            .filter(|secret| matches!(users.purpose(secret.name()), Some(TokenSecretPurpose::Key { .. })));
         let by_global = keys.any(|key| ResourceOrigin::of(&key.labels) == Some(ResourceOrigin::Global));
         zones
             .into_iter()

@@ -12,7 +12,7 @@ use std::{
 
 use futures::future::join_all;
 use tracing::info;
-use ursa_api::deletions::{DeletionList, DeletionResult, PendingDeletionsView};
+use ursa_api::deletions::{DeletionResult, PendingDeletionList, PendingDeletionsView};
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_proto::peer::{HeldAnswer, HeldRequest, observed_client::ObservedClient};
 use ursa_rest::{ApiCaller, ApiRoute, Error, HandlerResult, RequestContext, ok, routes};
@@ -116,9 +116,9 @@ impl PendingDeletions {
     }
 
     /// Lists the pending deletions of all nodes.
-    pub(crate) async fn list(&self) -> Result<DeletionList, Error> {
+    pub(crate) async fn list(&self) -> Result<PendingDeletionList, Error> {
         let (items, _, unreachable_nodes) = self.all(HeldRequest::default()).await?;
-        Ok(DeletionList {
+        Ok(PendingDeletionList {
             total: items.len(),
             items,
             unreachable_nodes,
@@ -230,7 +230,7 @@ pub(crate) fn routes(pending: &PendingDeletions) -> Vec<ApiRoute> {
     }
 }
 
-async fn list(pending: PendingDeletions, _: RequestContext) -> HandlerResult<DeletionList> {
+async fn list(pending: PendingDeletions, _: RequestContext) -> HandlerResult<PendingDeletionList> {
     ok(&pending.list().await?)
 }
 

@@ -6,20 +6,21 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 use ursa_backend::{
-    ApiBackend, BoxFuture, CONTROL_PLANE, EventSource, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable,
+    ApiBackend, BoxFuture, CONTROL_PLANE, EventLogReader, ProposeError, ProvisionalProposeError, ReadFreshness, StoreUnavailable,
 };
 use ursa_model::{
     Kind, Resource, ResourceKey, ZoneName,
     capabilities::{CapabilityScope, ReleaseCapability},
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_runtime::{CancellationToken, TaskGroup};
 use ursa_state::{
-    ApplyOutcome, Changeset, CommitCondition, ControlPlaneRole, ObservedTier, ObservedView, ResourceCatalog, Revision, StoreView,
-    observed::{ReaderViews, ReplicaHolder},
+    ApplyOutcome, Changeset, CommitCondition, ControlPlaneRole, ObservedStateStore, ObservedStateView, ResourceCatalog, Revision,
+    StoreView,
+    observed::{ObservedReplicaOwner, OfflineAwareViewBuilder},
 };
 use ursa_store::{Error, Store};
-use ursa_sync::{ChangesetSink, ResourceSource, SinkError};
+use ursa_sync::{ChangesetSink, ChangesetSinkError, ResourceSource};
 
 use crate::capabilities;
 
@@ -27,7 +28,7 @@ use crate::capabilities;
 type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
 
 /// A second storage for resources besides the store: in Kubernetes, the API server.
-pub trait SecondaryStore: Send + Sync + 'static {
+pub trait SecondaryResourceStore: Send + Sync + 'static {
     /// Waits until this storage has the resources with these keys, as of `revision`.
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
 }
@@ -37,20 +38,20 @@ pub trait SecondaryStore: Send + Sync + 'static {
 pub struct ControlPlane {
     pub role: ControlPlaneRole,
     pub store: Store,
-    pub observed: ObservedTier,
-    events: Option<Arc<dyn EventSource>>,
+    pub observed: ObservedStateStore,
+    events: Option<Arc<dyn EventLogReader>>,
     /// Owns the tasks of clients that watch lists.
     clients: Option<TaskGroup>,
     status: Arc<OnceLock<Box<Status>>>,
-    copies: Arc<OnceLock<Box<dyn SecondaryStore>>>,
-    respondent: Arc<OnceLock<Arc<dyn QueryHandler>>>,
+    copies: Arc<OnceLock<Box<dyn SecondaryResourceStore>>>,
+    respondent: Arc<OnceLock<Arc<dyn DiagnosticQueryHandler>>>,
     /// The latest snapshot of the observed state, in the form that is served to readers such as the REST API.
-    shown: Arc<Mutex<ReaderViews>>,
-    shown_changes: Arc<watch::Sender<ObservedView>>,
+    shown: Arc<Mutex<OfflineAwareViewBuilder>>,
+    shown_changes: Arc<watch::Sender<ObservedStateView>>,
 }
 
 impl ControlPlane {
-    pub fn new(role: ControlPlaneRole, store: Store, observed: ObservedTier) -> Self {
+    pub fn new(role: ControlPlaneRole, store: Store, observed: ObservedStateStore) -> Self {
         Self {
             role,
             store,
@@ -61,7 +62,7 @@ impl ControlPlane {
             copies: Arc::default(),
             respondent: Arc::default(),
             shown: Arc::default(),
-            shown_changes: Arc::new(watch::Sender::new(ObservedView::default())),
+            shown_changes: Arc::new(watch::Sender::new(ObservedStateView::default())),
         }
     }
 
@@ -72,17 +73,17 @@ impl ControlPlane {
 
     /// Registers `copies` as the secondary store. Client writes then wait until the secondary store has them too. Writes that are synced
     /// from the global do not wait, because the global sends them again if they are missing. Only the first call has an effect.
-    pub fn set_secondary_store(&self, copies: impl SecondaryStore) {
+    pub fn set_secondary_store(&self, copies: impl SecondaryResourceStore) {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
 
     /// Sets the component that answers queries about running proxies. Only the first call has an effect.
-    pub fn answer_questions(&self, respondent: Arc<dyn QueryHandler>) {
+    pub fn answer_questions(&self, respondent: Arc<dyn DiagnosticQueryHandler>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
 
     /// Adds the events that `GET /events` reads.
-    pub(crate) fn with_events(mut self, events: Option<Arc<dyn EventSource>>) -> Self {
+    pub(crate) fn with_events(mut self, events: Option<Arc<dyn EventLogReader>>) -> Self {
         self.events = events;
         self
     }
@@ -95,7 +96,7 @@ impl ControlPlane {
 
     /// Returns the observed state for readers such as the REST API. A zone appears offline if no node currently confirms its state. The
     /// result is cached until the next change.
-    fn shown(&self) -> ObservedView {
+    fn shown(&self) -> ObservedStateView {
         let newest = self.observed.view();
         self.shown.lock().of(&newest)
     }
@@ -200,7 +201,7 @@ impl ControlPlane {
         }
     }
 
-    /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
+    /// Proposes a changeset, and waits until the [`SecondaryResourceStore`] has it too, if there is one.
     ///
     /// # Errors
     /// Fails as [`ControlPlane::propose_to_store`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
@@ -272,7 +273,7 @@ impl ApiBackend for ControlPlane {
 
     /// Subscribes to the observed state. On a global control plane, this is the view that [`ControlPlane::run_shown`] publishes. In a zone, it is
     /// the observed tier itself.
-    fn observed(&self) -> watch::Receiver<ObservedView> {
+    fn observed(&self) -> watch::Receiver<ObservedStateView> {
         match self.role {
             ControlPlaneRole::Global => self.shown_changes.subscribe(),
             ControlPlaneRole::Zone => self.observed.subscribe(),
@@ -283,11 +284,11 @@ impl ApiBackend for ControlPlane {
         Some((self.store.subscribe(), self.clients.clone()?))
     }
 
-    fn events(&self) -> Option<Arc<dyn EventSource>> {
+    fn events(&self) -> Option<Arc<dyn EventLogReader>> {
         self.events.clone()
     }
 
-    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
+    fn respondent(&self) -> Option<Arc<dyn DiagnosticQueryHandler>> {
         self.respondent.get().cloned()
     }
 
@@ -298,7 +299,11 @@ impl ApiBackend for ControlPlane {
             return Vec::new();
         }
         let observed = self.observed.view();
-        let known = |zone: &str| observed.copy_of(zone).is_some_and(|copy| copy.holder != ReplicaHolder::Nobody);
+        let known = |zone: &str| {
+            observed
+                .copy_of(zone)
+                .is_some_and(|copy| copy.holder != ObservedReplicaOwner::Nobody)
+        };
         self.store
             .view()
             .list(Kind::Zone)
@@ -374,18 +379,18 @@ fn not_proposed(error: Error) -> ProposeError {
 
 /// Converts a store error for zone sync. Set `elsewhere` if another node may have disk space. A full disk is then reported as unavailable, so that the peer
 /// connects to another node.
-fn not_stored(error: &Error, elsewhere: bool) -> SinkError {
+fn not_stored(error: &Error, elsewhere: bool) -> ChangesetSinkError {
     let why = error.to_string();
     match error {
-        Error::TooLarge { .. } | Error::Invalid(_) => SinkError::Refused(why),
-        Error::Full { .. } => SinkError::NoSpace(why),
-        Error::NoSpace(_) if !elsewhere => SinkError::NoSpace(why),
-        _ => SinkError::Unavailable(why),
+        Error::TooLarge { .. } | Error::Invalid(_) => ChangesetSinkError::Refused(why),
+        Error::Full { .. } => ChangesetSinkError::NoSpace(why),
+        Error::NoSpace(_) if !elsewhere => ChangesetSinkError::NoSpace(why),
+        _ => ChangesetSinkError::Unavailable(why),
     }
 }
 
 impl ChangesetSink for ControlPlane {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
         Box::pin(async move {
             self.propose_to_store(set).await.map_err(|error| {
                 let elsewhere = self.store.peers().is_some() && self.store.refusing().is_some();
@@ -394,8 +399,14 @@ impl ChangesetSink for ControlPlane {
         })
     }
 
-    fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
-        Box::pin(async move { self.store.read().await.map(drop).map_err(|e| SinkError::Unavailable(e.to_string())) })
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
+        Box::pin(async move {
+            self.store
+                .read()
+                .await
+                .map(drop)
+                .map_err(|e| ChangesetSinkError::Unavailable(e.to_string()))
+        })
     }
 }
 
@@ -412,16 +423,16 @@ mod tests {
         };
         let no_space = Error::NoSpace("no space left".to_owned());
         // The store's size limit is the same on every node, so another node would reject the write too.
-        assert!(matches!(not_stored(&full, true), SinkError::NoSpace(_)));
-        assert!(matches!(not_stored(&no_space, false), SinkError::NoSpace(why) if why.contains("make room")));
-        assert!(matches!(not_stored(&no_space, true), SinkError::Unavailable(_)));
+        assert!(matches!(not_stored(&full, true), ChangesetSinkError::NoSpace(_)));
+        assert!(matches!(not_stored(&no_space, false), ChangesetSinkError::NoSpace(why) if why.contains("make room")));
+        assert!(matches!(not_stored(&no_space, true), ChangesetSinkError::Unavailable(_)));
         assert!(matches!(
             not_stored(&Error::TooLarge { bytes: 9, limit: 1 }, true),
-            SinkError::Refused(_)
+            ChangesetSinkError::Refused(_)
         ));
         assert!(matches!(
             not_stored(&Error::Unknown(String::new()), false),
-            SinkError::Unavailable(_)
+            ChangesetSinkError::Unavailable(_)
         ));
     }
 }

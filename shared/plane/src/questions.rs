@@ -17,18 +17,19 @@ use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_questions::in_effect;
 use ursa_questions::question::{
-    self, DiagnosticQuery, HeldAction, MAX_QUESTIONS, MAX_REPLY_BYTES, QueryError, QueryHandler, QueryReply, ReplyFuture, ZONE_TIMEOUT,
+    self, DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReply, DiagnosticReplyFuture, MAX_QUESTIONS,
+    MAX_REPLY_BYTES, PendingDeletionAction, ZONE_TIMEOUT,
 };
 use ursa_runtime::lease::within;
-use ursa_state::{ControlPlaneRole, ObservedView, ResourceCatalog};
+use ursa_state::{ControlPlaneRole, ObservedStateView, ResourceCatalog};
 use ursa_store::Store;
 use ursa_sync::{
     mapping,
-    server::{NameInZone, QuestionStreams},
+    server::{DiagnosticQueryStreams, ZoneLocalDataplaneName},
 };
 use ursa_traffic::{
     TrafficQuery, TrafficWindow,
-    picture::{MissingCause, MissingZone},
+    picture::{MissingZone, MissingZoneCause},
 };
 
 /// Extra bytes that a gRPC message may need in addition to the zone's response that it carries.
@@ -54,7 +55,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const SURVEYED: usize = 64;
 
 /// A traffic request to all zones, shared by everyone with the same query.
-type Asked = Shared<question::TrafficFuture>;
+type Asked = Shared<question::ZoneTrafficFuture>;
 
 /// The answers of all zones to one question, shared by everyone who asks it.
 type SharedAnswers = Shared<question::ZoneRepliesFuture>;
@@ -68,15 +69,15 @@ pub(crate) struct ZoneQuestions {
     silent: Arc<Mutex<BTreeMap<String, (Instant, MissingZone)>>>,
     /// The running requests for the zones' checks, each with its start time.
     checks: Arc<Mutex<Vec<(Instant, DiagnosticQuery, SharedAnswers)>>>,
-    lines: QuestionStreams,
+    lines: DiagnosticQueryStreams,
     store: Store,
     places: Arc<Semaphore>,
 }
 
 /// The name of a Dataplane in its zone. In Kubernetes, it includes the namespace. Source: Kuma, `pkg/kds/envoyadmin/kds_client.go`.
-fn name_in_zone(dataplane: &Resource) -> NameInZone {
+fn name_in_zone(dataplane: &Resource) -> ZoneLocalDataplaneName {
     let name = dataplane.display_name();
-    NameInZone {
+    ZoneLocalDataplaneName {
         mesh: dataplane.mesh().to_owned(),
         name: match dataplane.label(labels::K8S_NAMESPACE).filter(|namespace| !namespace.is_empty()) {
             Some(namespace) => format!("{name}.{namespace}"),
@@ -86,7 +87,7 @@ fn name_in_zone(dataplane: &Resource) -> NameInZone {
 }
 
 impl ZoneQuestions {
-    pub(crate) fn new(lines: QuestionStreams, store: Store) -> Self {
+    pub(crate) fn new(lines: DiagnosticQueryStreams, store: Store) -> Self {
         Self {
             traffic: Arc::default(),
             silent: Arc::default(),
@@ -97,7 +98,12 @@ impl ZoneQuestions {
         }
     }
 
-    async fn ask_zone(&self, zone: &ZoneName, proxy: NameInZone, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
+    async fn ask_zone(
+        &self,
+        zone: &ZoneName,
+        proxy: ZoneLocalDataplaneName,
+        question: DiagnosticQuery,
+    ) -> Result<Bytes, DiagnosticQueryError> {
         if let Some(answer) = self.lines.ask(zone, proxy.clone(), question.clone()).await {
             return answer;
         }
@@ -105,7 +111,7 @@ impl ZoneQuestions {
             zone: zone.to_string(),
             mesh: proxy.mesh,
             name: proxy.name,
-            question: serde_json::to_string(&question).map_err(QueryError::unanswered)?,
+            question: serde_json::to_string(&question).map_err(DiagnosticQueryError::unanswered)?,
         };
         let peers = self.store.peers();
         let others = peers
@@ -122,15 +128,15 @@ impl ZoneQuestions {
         while let Some((id, answer)) = calls.next().await {
             match answer.map(|answer| answer.map(|answer| answer.into_inner().result)) {
                 Ok(Ok(Some(Outcome::Answer(answer)))) => return Ok(answer),
-                Ok(Ok(Some(Outcome::Error(why)))) => return Err(QueryError::Unanswered(why)),
-                Ok(Ok(Some(Outcome::Busy(_)))) => return Err(QueryError::Busy),
+                Ok(Ok(Some(Outcome::Error(why)))) => return Err(DiagnosticQueryError::Unanswered(why)),
+                Ok(Ok(Some(Outcome::Busy(_)))) => return Err(DiagnosticQueryError::Busy),
                 Ok(Ok(Some(Outcome::Elsewhere(_)) | None)) => {}
                 Ok(Err(_)) | Err(_) => silent.push(id),
             }
         }
         Err(match silent.as_slice() {
-            [] => QueryError::ZoneOffline(zone.to_string()),
-            silent => QueryError::unanswered(format_args!(
+            [] => DiagnosticQueryError::ZoneOffline(zone.to_string()),
+            silent => DiagnosticQueryError::unanswered(format_args!(
                 "zone {zone} is not connected to this node of the global control plane, and nodes {silent:?} did not answer"
             )),
         })
@@ -148,8 +154,8 @@ impl ZoneQuestions {
                 let is_awaited = matches!(question, DiagnosticQuery::InEffect(_));
                 let answer = within(timeout, this.ask_zone(&zone, NOBODY, question)).await;
                 let late = || match is_awaited {
-                    true => QueryError::Busy,
-                    false => QueryError::unanswered(format_args!("zone {zone} did not answer within {timeout:?}")),
+                    true => DiagnosticQueryError::Busy,
+                    false => DiagnosticQueryError::unanswered(format_args!("zone {zone} did not answer within {timeout:?}")),
                 };
                 (zone.to_string(), answer.unwrap_or_else(|_| Err(late())))
             }
@@ -173,14 +179,14 @@ impl ZoneQuestions {
     pub(crate) async fn answer(&self, asked: ZoneQuestion) -> Result<ZoneAnswer, Status> {
         let zone: ZoneName = asked.zone.parse().map_err(|_| Status::invalid_argument("invalid zone name"))?;
         let question = serde_json::from_str(&asked.question).map_err(|_| Status::invalid_argument("unknown query type"))?;
-        let proxy = NameInZone {
+        let proxy = ZoneLocalDataplaneName {
             mesh: asked.mesh,
             name: asked.name,
         };
         let result = match self.lines.ask(&zone, proxy, question).await {
             None => Outcome::Elsewhere(true),
             Some(Ok(answer)) => Outcome::Answer(answer),
-            Some(Err(QueryError::Busy)) => Outcome::Busy(true),
+            Some(Err(DiagnosticQueryError::Busy)) => Outcome::Busy(true),
             Some(Err(why)) => Outcome::Error(why.to_string()),
         };
         Ok(ZoneAnswer { result: Some(result) })
@@ -201,35 +207,35 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: TrafficQuery)
         // Do not mark the zone as unresponsive if only a history query failed. Its disk may be slow, while it can still serve recent traffic from memory.
         Err(_) if needs_history => None,
         // An offline zone gets no query, and must be asked as soon as it is back.
-        Err(why) if why.cause == MissingCause::Offline => None,
+        Err(why) if why.cause == MissingZoneCause::Offline => None,
         Err(why) => silent.lock().insert(zone, (Instant::now(), why.clone())),
     };
     told
 }
 
 /// The empty proxy name, for queries about a whole zone.
-const NOBODY: NameInZone = NameInZone {
+const NOBODY: ZoneLocalDataplaneName = ZoneLocalDataplaneName {
     mesh: String::new(),
     name: String::new(),
 };
 
-async fn ask_for_traffic(questions: ZoneQuestions, zone: &str, query: TrafficQuery) -> Result<TrafficWindow, QueryError> {
-    let name: ZoneName = zone.parse().map_err(|_| QueryError::unanswered("its name is invalid"))?;
+async fn ask_for_traffic(questions: ZoneQuestions, zone: &str, query: TrafficQuery) -> Result<TrafficWindow, DiagnosticQueryError> {
+    let name: ZoneName = zone.parse().map_err(|_| DiagnosticQueryError::unanswered("its name is invalid"))?;
     let patience = if query.needs_history() { HISTORY_TIMEOUT } else { TRAFFIC_TIMEOUT };
     let answer = within(patience, questions.ask_zone(&name, NOBODY, TrafficWindow::QUESTION(query))).await;
-    TrafficWindow::from_reply(answer.map_err(|_| QueryError::unanswered(format_args!("it did not answer within {patience:?}")))?)
+    TrafficWindow::from_reply(answer.map_err(|_| DiagnosticQueryError::unanswered(format_args!("it did not answer within {patience:?}")))?)
 }
 
-impl QueryHandler for ZoneQuestions {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for ZoneQuestions {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture {
         let this = self.clone();
         let (zone, proxy) = (
             dataplane.zone().and_then(|zone| zone.parse::<ZoneName>().ok()),
             name_in_zone(dataplane),
         );
         Box::pin(async move {
-            let zone = zone.ok_or_else(|| QueryError::unanswered("the Dataplane belongs to no zone"))?;
-            let _place = this.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?;
+            let zone = zone.ok_or_else(|| DiagnosticQueryError::unanswered("the Dataplane belongs to no zone"))?;
+            let _place = this.places.clone().try_acquire_owned().map_err(|_| DiagnosticQueryError::Busy)?;
             this.ask_zone(&zone, proxy, question).await
         })
     }
@@ -238,15 +244,19 @@ impl QueryHandler for ZoneQuestions {
         match &question {
             DiagnosticQuery::Checks(_) | DiagnosticQuery::Tokens(_) => return self.shared_checks(question),
             DiagnosticQuery::Tap(_) => return self.ask_at_once(&[], &question, TAP_TIMEOUT),
-            DiagnosticQuery::InEffect(question::InEffectQuery { wait_ms, .. }) => {
+            DiagnosticQuery::InEffect(question::PropagationQuery { wait_ms, .. }) => {
                 let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
                 return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);
             }
             DiagnosticQuery::Upgrade(question::UpgradeQuery { units, .. }) => {
                 return self.ask_at_once(&Vec::from_iter(units.keys().cloned()), &question, ZONE_TIMEOUT);
             }
-            DiagnosticQuery::Held(question::HeldDeletionsQuery { zones, action }) => {
-                let timeout = if *action == HeldAction::List { STATE_TIMEOUT } else { ZONE_TIMEOUT };
+            DiagnosticQuery::Held(question::PendingDeletionsQuery { zones, action }) => {
+                let timeout = if *action == PendingDeletionAction::List {
+                    STATE_TIMEOUT
+                } else {
+                    ZONE_TIMEOUT
+                };
                 return self.ask_at_once(zones, &question, timeout);
             }
             _ => {}
@@ -254,9 +264,9 @@ impl QueryHandler for ZoneQuestions {
         let catalog = ResourceCatalog {
             role: ControlPlaneRole::Global,
             durable: self.store.view(),
-            observed: ObservedView::default(),
+            observed: ObservedStateView::default(),
         };
-        if let DiagnosticQuery::Plan(question::PlanQuery { changes }) = &mut question {
+        if let DiagnosticQuery::Plan(question::ChangePlanQuery { changes }) = &mut question {
             *changes = mapping::for_zones(&catalog, changes);
         }
         let zones = catalog
@@ -267,7 +277,7 @@ impl QueryHandler for ZoneQuestions {
         Box::pin(async move {
             let ask = async |zone: ZoneName| {
                 let mut question = question.clone();
-                if let DiagnosticQuery::Plan(question::PlanQuery { changes }) = &mut question {
+                if let DiagnosticQuery::Plan(question::ChangePlanQuery { changes }) = &mut question {
                     mapping::withhold_from(zone.as_str(), changes);
                 }
                 (zone.to_string(), this.ask_zone(&zone, NOBODY, question).await)
@@ -276,7 +286,7 @@ impl QueryHandler for ZoneQuestions {
         })
     }
 
-    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
+    fn traffic(&self, query: TrafficQuery) -> question::ZoneTrafficFuture {
         let mut recent = self.traffic.lock();
         recent.retain(|(at, ..)| at.elapsed() < SHARED_FOR);
         if let Some((.., asked)) = recent.iter().find(|(_, other, _)| *other == query) {
@@ -285,7 +295,7 @@ impl QueryHandler for ZoneQuestions {
         let view = self.store.subscribe().borrow().clone();
         let zones = view.list(Kind::Zone).map(|zone| zone.name().to_owned());
         let asked: Vec<_> = zones.map(|zone| traffic_of(self.clone(), zone, query.clone())).collect();
-        let all: question::TrafficFuture = Box::pin(join_all(asked));
+        let all: question::ZoneTrafficFuture = Box::pin(join_all(asked));
         let asked = all.shared();
         recent.push((Instant::now(), query, asked.clone()));
         Box::pin(asked)

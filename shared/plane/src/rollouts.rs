@@ -14,7 +14,7 @@ use ursa_rollout::{
     ActiveRollout, RolloutStep, RolloutSupervisor, ca,
     drain::{self, ZoneDrain},
     relays,
-    upgrade::{RollbackOrders, UpgradeRollback},
+    upgrade::{UpgradeRollback, UpgradeRollbackSender},
 };
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{Changeset, CommitCondition, RequestId, ResourceCatalog, StoreView, WriteOp};
@@ -116,7 +116,12 @@ async fn supervise(
     (key, supervisor)
 }
 
-async fn go_back(plane: &ControlPlane, term: u64, rollout: UpgradeRollback, mut seen: RollbackOrders) -> (u64, RollbackOrders) {
+async fn go_back(
+    plane: &ControlPlane,
+    term: u64,
+    rollout: UpgradeRollback,
+    mut seen: UpgradeRollbackSender,
+) -> (u64, UpgradeRollbackSender) {
     if let Some(zones) = plane.respondent()
         && let Some((end, op)) = seen.next(&rollout, zones.as_ref(), Timestamp::now()).await
     {
@@ -143,7 +148,7 @@ async fn supervise_drain(
 async fn rotate(plane: &ControlPlane, (catalog, term): &Lead, stored: &Resource, rotation: CaRotation) {
     let Some(zones) = plane.respondent() else { return };
     let mesh = stored.mesh().to_owned();
-    let survey = ZoneReplies::ask(zones.as_ref(), question::AuthoritiesQuery { mesh }).await;
+    let survey = ZoneReplies::ask(zones.as_ref(), question::ZoneCaQuery { mesh }).await;
     match ca::next(stored.name(), &rotation, &survey, &relays::of_mesh(&catalog.durable, stored.mesh())) {
         Ok(next) => {
             commit(

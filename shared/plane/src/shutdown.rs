@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use ursa_runtime::{
     error::ErrorChain,
     lease::{Deadline, within},
-    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
+    tasks::{ExitStatus, ProcessStopReason, TaskExitPolicy, TaskGroup},
 };
 use ursa_store::Store;
 
@@ -60,12 +60,12 @@ impl ShutdownPhases {
         let (process, front, back) = (TaskGroup::new(), TaskGroup::new(), TaskGroup::new());
         for part in [front.clone(), back.clone()] {
             let stopping = process.clone();
-            process.spawn("part-ended", OnExit::Ignore, move |cancel| async move {
+            process.spawn("part-ended", TaskExitPolicy::Ignore, move |cancel| async move {
                 let ended = part.cancel_token();
                 tokio::select! {
                     biased;
                     () = cancel.cancelled() => {}
-                    () = ended.cancelled() => stopping.stop(part.stop_reason().unwrap_or(StopReason::Requested)),
+                    () = ended.cancelled() => stopping.stop(part.stop_reason().unwrap_or(ProcessStopReason::Requested)),
                 }
             });
         }
@@ -95,11 +95,11 @@ impl ShutdownPhases {
         let (front_now, back_now) = (front.clone(), back.clone());
         let (front, back, hooks) = (front.clone(), back.clone(), hooks.clone());
         let (stopping, last_writes) = (process.clone(), last_writes.clone());
-        process.spawn("orderly-end", OnExit::Ignore, move |cancel| async move {
+        process.spawn("orderly-end", TaskExitPolicy::Ignore, move |cancel| async move {
             cancel.cancelled().await;
             let writes = std::mem::take(&mut *last_writes.lock());
             // After a failure, or when another node has become active, this node must stop at once.
-            if matches!(stopping.stop_reason(), Some(StopReason::Signal(_)))
+            if matches!(stopping.stop_reason(), Some(ProcessStopReason::Signal(_)))
                 && let Err(late) = within(LAST_WRITES, join_all(writes)).await
             {
                 warn!(error = %late, "the last writes of this node were not confirmed");

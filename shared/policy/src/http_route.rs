@@ -17,7 +17,7 @@ use ursa_model::{
     labels,
 };
 
-use crate::{DestinationIndex, DestinationPort, ResourceRules, RuleOrigin, resolve_backend_near};
+use crate::{DestinationIndex, DestinationPort, OutboundResourceRules, RuleOrigin, resolve_backend_near};
 
 /// Name of the default catch-all route. As in Kuma, it is the hash of the route's matches.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
@@ -80,7 +80,7 @@ impl ResolvedHttpRoute {
 
 /// Returns the routes to a port in the order in which they are tried, ending with a catch-all.
 /// A port that is not HTTP gets routes only if a rule names backends. Otherwise it is proxied as TCP.
-pub fn routes(rules: Option<&ResourceRules>, to: &DestinationPort<'_>, destinations: &DestinationIndex) -> Vec<ResolvedHttpRoute> {
+pub fn routes(rules: Option<&OutboundResourceRules>, to: &DestinationPort<'_>, destinations: &DestinationIndex) -> Vec<ResolvedHttpRoute> {
     /// The merged rules of a policy's `to` item, without its `targetRef`.
     #[derive(Clone, Deserialize)]
     struct Merged {
@@ -143,7 +143,7 @@ pub fn names_backends(rule: &HttpRouteRule) -> bool {
 
 /// Returns the display names of the backends that [`routes`] looks up for this port. An entry is
 /// `None` if the backend is selected by other labels.
-pub fn names_of_backends<'a>(rules: Option<&'a ResourceRules>, to: &Kri) -> Vec<Option<&'a str>> {
+pub fn names_of_backends<'a>(rules: Option<&'a OutboundResourceRules>, to: &Kri) -> Vec<Option<&'a str>> {
     let conf = rules.and_then(|rules| rules.exactly(to)).map(|merged| merged.conf.as_ref());
     let list = |value: &'a Value, field: &str| value.get(field).and_then(Value::as_array).into_iter().flatten();
     let mut names = Vec::new();

@@ -54,11 +54,11 @@ pub use destinations::{
     unmatched_backends,
 };
 pub use inbound::{CallerRules, InboundRule, InboundRules, callers};
-pub use matching::{MatchingContext, ProxyPolicies, ShadowPolicies, match_proxy, match_proxy_with};
-pub use outbound::{ResourceRule, ResourceRules, RuleOrigin};
+pub use matching::{PolicyMatchingContext, ProxyPolicies, ShadowPolicyMode, match_proxy, match_proxy_with};
+pub use outbound::{OutboundResourceRule, OutboundResourceRules, RuleOrigin};
 pub use parsed::ParsedResource;
 pub use policy::{ParsedPolicy, PolicyIndex};
-pub use proxy::ProxyRule;
-pub use select::{SelectedSections, selects};
-pub use shared::SharedRules;
+pub use proxy::ProxyWideRule;
+pub use select::{SelectedProxySections, selects};
+pub use shared::MergedRuleCache;
 pub use typed::TypedPolicyConf;

@@ -11,12 +11,12 @@ use ursa_model::{
 use crate::{
     destinations::DestinationIndex,
     inbound::InboundRules,
-    outbound::{self, Resolver, ResourceRules},
+    outbound::{self, OutboundResourceRules, Resolver},
     parsed::ParsedResource,
     policy::{ParsedPolicy, PolicyIndex},
-    proxy::ProxyRule,
-    select::{SelectedSections, is_shadow, selects},
-    shared::SharedRules,
+    proxy::ProxyWideRule,
+    select::{SelectedProxySections, is_shadow, selects},
+    shared::MergedRuleCache,
 };
 
 /// The merged policies that apply to one proxy.
@@ -27,9 +27,9 @@ pub struct ProxyPolicies {
     pub inbound: BTreeMap<String, BTreeMap<Kind, Arc<InboundRules>>>,
     /// The outbound rules, by policy kind. Every kind that supports the `to` field has an entry. Within an entry, the key of a destination
     /// is the service's KRI with the port as its section, and the key of a route is the route policy's KRI.
-    pub outbound: BTreeMap<Kind, Arc<ResourceRules>>,
+    pub outbound: BTreeMap<Kind, Arc<OutboundResourceRules>>,
     /// The configuration for the proxy as a whole, by kind of policy. Kinds without any have no entry.
-    pub proxy: BTreeMap<Kind, ProxyRule>,
+    pub proxy: BTreeMap<Kind, ProxyWideRule>,
     /// The MeshGateway that this proxy implements. Each of its listeners has an entry in the `inbound` field.
     #[serde(skip)]
     pub gateway: Option<ParsedResource<MeshGateway>>,
@@ -42,7 +42,7 @@ pub struct ProxyPolicies {
 
 /// Whether to include shadow policies, which only preview their effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShadowPolicies {
+pub enum ShadowPolicyMode {
     Ignored,
     Included,
 }
@@ -54,7 +54,7 @@ pub fn match_proxy(
     dataplane: &ParsedResource<Dataplane>,
     mesh: &str,
 ) -> ProxyPolicies {
-    match_proxy_with(policies, destinations, dataplane, mesh, ShadowPolicies::Ignored)
+    match_proxy_with(policies, destinations, dataplane, mesh, ShadowPolicyMode::Ignored)
 }
 
 /// Like [`match_proxy`], but can include shadow policies, for inspection.
@@ -63,30 +63,30 @@ pub fn match_proxy_with(
     destinations: &DestinationIndex,
     dataplane: &ParsedResource<Dataplane>,
     mesh: &str,
-    shadow: ShadowPolicies,
+    shadow: ShadowPolicyMode,
 ) -> ProxyPolicies {
-    let mesh = MatchingContext {
+    let mesh = PolicyMatchingContext {
         name: mesh,
         policies,
         destinations,
-        shared: &SharedRules::default(),
+        shared: &MergedRuleCache::default(),
     };
     mesh.matched(dataplane, shadow)
 }
 
 /// The inputs of policy matching for one mesh. Use it to match many proxies with a shared cache.
 #[derive(Clone, Copy, Debug)]
-pub struct MatchingContext<'a> {
+pub struct PolicyMatchingContext<'a> {
     pub name: &'a str,
     pub policies: &'a PolicyIndex,
     pub destinations: &'a DestinationIndex,
     /// The cache of merged rules. It must belong to these policies and destinations.
-    pub shared: &'a SharedRules,
+    pub shared: &'a MergedRuleCache,
 }
 
-impl MatchingContext<'_> {
+impl PolicyMatchingContext<'_> {
     /// Merges the policies that apply to a proxy.
-    pub fn matched(&self, dataplane: &ParsedResource<Dataplane>, shadow: ShadowPolicies) -> ProxyPolicies {
+    pub fn matched(&self, dataplane: &ParsedResource<Dataplane>, shadow: ShadowPolicyMode) -> ProxyPolicies {
         let net = &dataplane.spec.networking;
         let inbounds = net.inbound.iter().map(|i| i.section());
         let mut warnings = Vec::new();
@@ -113,8 +113,9 @@ impl MatchingContext<'_> {
                 for (section, rules) in &mut matched.inbound {
                     // A gateway's Dataplane does not list its listeners, so `s.sections` cannot contain them and `s.whole` is set instead.
                     // In that case, compare the listener's name with the section name in the policy's target.
-                    let is_about =
-                        |policy: &ParsedPolicy, s: &SelectedSections| s.sections.contains(section) || (s.whole && policy.includes(section));
+                    let is_about = |policy: &ParsedPolicy, s: &SelectedProxySections| {
+                        s.sections.contains(section) || (s.whole && policy.includes(section))
+                    };
                     let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();
                     rules.insert(kind, self.shared.inbound(kind, &about));
@@ -126,7 +127,7 @@ impl MatchingContext<'_> {
                 matched.outbound.insert(kind, self.shared.outbound(kind, &about, build));
             }
             if info.proxy {
-                let rule = ProxyRule::new(selected.iter().map(|((_, policy), _)| *policy));
+                let rule = ProxyWideRule::new(selected.iter().map(|((_, policy), _)| *policy));
                 matched.proxy.extend(rule.map(|rule| (kind, rule)));
             }
         }
@@ -137,7 +138,7 @@ impl MatchingContext<'_> {
     fn gateway(
         &self,
         dataplane: &ParsedResource<Dataplane>,
-        shadow: ShadowPolicies,
+        shadow: ShadowPolicyMode,
         warnings: &mut Vec<String>,
     ) -> Option<ParsedResource<MeshGateway>> {
         let mut all = self.selected(Kind::MeshGateway, dataplane, shadow, warnings);
@@ -159,9 +160,9 @@ impl MatchingContext<'_> {
     }
 
     /// The merged configuration of one kind for a proxy as a whole.
-    pub fn of_proxy(&self, kind: Kind, dataplane: &ParsedResource<Dataplane>) -> Option<ProxyRule> {
-        let selected = self.selected(kind, dataplane, ShadowPolicies::Ignored, &mut Vec::new());
-        ProxyRule::new(selected.iter().map(|((_, policy), _)| *policy))
+    pub fn of_proxy(&self, kind: Kind, dataplane: &ParsedResource<Dataplane>) -> Option<ProxyWideRule> {
+        let selected = self.selected(kind, dataplane, ShadowPolicyMode::Ignored, &mut Vec::new());
+        ProxyWideRule::new(selected.iter().map(|((_, policy), _)| *policy))
     }
 
     /// The policies of a kind that apply to a proxy, with their indexes, in rising precedence.
@@ -169,12 +170,12 @@ impl MatchingContext<'_> {
         &self,
         kind: Kind,
         dataplane: &ParsedResource<Dataplane>,
-        shadow: ShadowPolicies,
+        shadow: ShadowPolicyMode,
         warnings: &mut Vec<String>,
-    ) -> Vec<((u32, &ParsedPolicy), SelectedSections)> {
+    ) -> Vec<((u32, &ParsedPolicy), SelectedProxySections)> {
         let mut selected = Vec::new();
         for (place, policy) in self.shared.candidates(self.policies, kind, &dataplane.resource) {
-            if shadow == ShadowPolicies::Ignored && is_shadow(&policy.resource) {
+            if shadow == ShadowPolicyMode::Ignored && is_shadow(&policy.resource) {
                 continue;
             }
             match selects(&policy.resource, policy.target.as_ref(), dataplane) {

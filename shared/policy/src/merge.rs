@@ -54,7 +54,7 @@ pub fn merge_confs<'a>(confs: impl IntoIterator<Item = &'a Arc<Value>>) -> Optio
 
 /// A merged route rule. `list` is the index of the highest-precedence input list of `merge_rules` that contributed to the rule.
 #[derive(Clone, Debug, PartialEq)]
-pub struct MergedRule {
+pub struct MergedRouteRule {
     pub rule: Value,
     pub list: usize,
 }
@@ -63,7 +63,7 @@ pub struct MergedRule {
 /// The combined rule takes the position of its highest-precedence input rule.
 ///
 /// Within one list, the *first* rule has the highest precedence. So each list is reversed before the merge, and the result is reversed after it.
-pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<MergedRule> {
+pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<MergedRouteRule> {
     struct Group<'a> {
         matches: Option<&'a Value>,
         defaults: Vec<&'a Value>,
@@ -93,7 +93,7 @@ pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<Merg
         let mut rule = Map::new();
         rule.extend(group.matches.map(|matches| ("matches".to_owned(), matches.clone())));
         rule.insert("default".to_owned(), default);
-        MergedRule {
+        MergedRouteRule {
             rule: Value::Object(rule),
             list: group.list,
         }

@@ -24,7 +24,7 @@ use crate::{
     destinations::DestinationIndex,
     merge::{merge_confs, merge_rules},
     order::PolicyRank,
-    policy::{ParsedPolicy, PolicyIndex, ToItem},
+    policy::{OutboundPolicyItem, ParsedPolicy, PolicyIndex},
     select::PolicyRole,
     text,
     typed::{self, ParsedConfCache, TypedPolicyConf},
@@ -41,7 +41,7 @@ pub struct RuleOrigin {
 
 /// Merged configuration for one resource or one section of it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ResourceRule {
+pub struct OutboundResourceRule {
     /// The merged configuration. For routes it is `{"rules": […]}`, as in a `to` item, with the highest-precedence rule first.
     pub conf: Arc<Value>,
     /// The policy items that were merged into this rule, in rising precedence.
@@ -54,7 +54,7 @@ pub struct ResourceRule {
     typed: ParsedConfCache,
 }
 
-impl ResourceRule {
+impl OutboundResourceRule {
     /// Parses the configuration into `C`, the Rust type for this policy kind. Validation ensures that this succeeds.
     pub fn conf<C: TypedPolicyConf>(&self) -> Option<C> {
         self.typed.get(|| typed::read(&self.conf))
@@ -63,26 +63,26 @@ impl ResourceRule {
 
 /// The outbound rules of one policy kind, for each resource that a `to` item targets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct ResourceRules {
+pub struct OutboundResourceRules {
     #[serde(serialize_with = "text::kri")]
     mesh: Kri,
     #[serde(serialize_with = "text::kri_keys")]
-    rules: BTreeMap<Kri, ResourceRule>,
+    rules: BTreeMap<Kri, OutboundResourceRule>,
 }
 
-impl ResourceRules {
+impl OutboundResourceRules {
     /// Returns the most specific rule for a destination. It tries the destination's section, then the whole destination, then the mesh.
-    pub fn get(&self, destination: &Kri) -> Option<&ResourceRule> {
+    pub fn get(&self, destination: &Kri) -> Option<&OutboundResourceRule> {
         self.exactly(destination).or_else(|| self.rules.get(&self.mesh))
     }
 
     /// Like [`Self::get`], but a rule for the route takes precedence over one for the destination.
-    pub fn get_for_route(&self, route: &Kri, destination: &Kri) -> Option<&ResourceRule> {
+    pub fn get_for_route(&self, route: &Kri, destination: &Kri) -> Option<&OutboundResourceRule> {
         self.exactly(route).or_else(|| self.get(destination))
     }
 
     /// The rule for a destination, without falling back to the mesh-wide rule.
-    pub fn exactly(&self, kri: &Kri) -> Option<&ResourceRule> {
+    pub fn exactly(&self, kri: &Kri) -> Option<&OutboundResourceRule> {
         self.rules.get(kri).or_else(|| {
             if kri.section.is_empty() {
                 None
@@ -93,7 +93,7 @@ impl ResourceRules {
     }
 
     /// All rules, by KRI.
-    pub fn iter(&self) -> impl Iterator<Item = (&Kri, &ResourceRule)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Kri, &OutboundResourceRule)> {
         self.rules.iter()
     }
 }
@@ -152,7 +152,7 @@ impl Resolver<'_> {
 struct Item<'a> {
     policy: &'a ParsedPolicy,
     index: usize,
-    item: &'a ToItem,
+    item: &'a OutboundPolicyItem,
 }
 
 impl Item<'_> {
@@ -170,7 +170,11 @@ impl Item<'_> {
 
 /// Merges the `to` items of the policies of one kind into one rule per targeted resource or port. A rule combines the items that target the
 /// whole mesh, the resource, and the port.
-pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a ParsedPolicy>, resolver: &Resolver<'_>) -> ResourceRules {
+pub(crate) fn build<'a>(
+    kind: Kind,
+    policies: impl IntoIterator<Item = &'a ParsedPolicy>,
+    resolver: &Resolver<'_>,
+) -> OutboundResourceRules {
     let of_policy = |policy: &'a ParsedPolicy| policy.to.iter().enumerate().map(move |(index, item)| Item { policy, index, item });
     let mut items: Vec<Item<'a>> = policies.into_iter().flat_map(of_policy).collect();
     items.sort_by(|a, b| a.rank().cmp(&b.rank()));
@@ -200,12 +204,12 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Parse
         };
         rules.extend(merged.map(|rule| ((*kri).clone(), rule)));
     }
-    ResourceRules { mesh, rules }
+    OutboundResourceRules { mesh, rules }
 }
 
 /// Merges items field by field. The items must be in rising precedence.
-fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
-    Some(ResourceRule {
+fn fields(items: &[&Item<'_>]) -> Option<OutboundResourceRule> {
+    Some(OutboundResourceRule {
         conf: merge_confs(items.iter().map(|i| &i.item.conf))?,
         origins: items.iter().map(|i| i.origin()).collect(),
         of_rules: Vec::new(),
@@ -214,14 +218,14 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
 }
 
 /// Merges the route rules of items, combining rules with equal matches. The items must be in rising precedence.
-fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
+fn routes(items: &[&Item<'_>]) -> Option<OutboundResourceRule> {
     let lists = items
         .iter()
         .map(|i| i.item.conf.get("rules").and_then(Value::as_array).map_or(&[][..], Vec::as_slice));
     let merged = merge_rules(lists);
     let of_rules = merged.iter().filter_map(|rule| Some(items.get(rule.list)?.origin())).collect();
     let rules: Vec<Value> = merged.into_iter().map(|merged| merged.rule).collect();
-    Some(ResourceRule {
+    Some(OutboundResourceRule {
         conf: Arc::new(json!({ "rules": rules })),
         origins: items.iter().map(|i| i.origin()).collect(),
         of_rules,
@@ -231,7 +235,7 @@ fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
 
 /// Concatenates the rules of gateway routes, with the highest precedence first. `items` must be in rising precedence. Each rule gets the `hostnames` of its
 /// item. Rules are not merged, because equal matches may be for different hosts.
-fn gateway_routes(mut items: Vec<&Item<'_>>) -> ResourceRule {
+fn gateway_routes(mut items: Vec<&Item<'_>>) -> OutboundResourceRule {
     let origins = items.iter().map(|i| i.origin()).collect();
     items.reverse();
     items.sort_by_key(|i| i.policy.resource.label(ROUTE_ORDER));
@@ -246,7 +250,7 @@ fn gateway_routes(mut items: Vec<&Item<'_>>) -> ResourceRule {
             of_rules.push(item.origin());
         }
     }
-    ResourceRule {
+    OutboundResourceRule {
         conf: Arc::new(json!({ "rules": rules })),
         origins,
         of_rules,

@@ -23,8 +23,8 @@ pub struct ParsedPolicy {
     pub resource: Arc<Resource>,
     /// The proxies that the policy applies to. `None` means the whole mesh.
     pub target: Option<TargetRef>,
-    pub to: Vec<ToItem>,
-    pub rules: Vec<RuleItem>,
+    pub to: Vec<OutboundPolicyItem>,
+    pub rules: Vec<InboundPolicyItem>,
     /// The configuration for the proxy as a whole.
     pub conf: Option<Arc<Value>>,
     /// Why the spec cannot be read. Only a policy that guards ports is kept in this state. It has no rules, and its ports refuse everybody.
@@ -56,14 +56,14 @@ pub const GUARD_KINDS: [Kind; 2] = [Kind::MeshTrafficPermission, Kind::MeshJWT];
 
 /// An item of `to`: the configuration for requests to a destination.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ToItem {
+pub struct OutboundPolicyItem {
     pub target: TargetRef,
     pub conf: Arc<Value>,
 }
 
 /// An item of `rules`: the configuration for inbound traffic.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RuleItem {
+pub struct InboundPolicyItem {
     /// The item applies to callers that match any of these. Empty means all traffic.
     pub matches: Vec<CallerMatch>,
     pub conf: Arc<Value>,
@@ -79,11 +79,14 @@ impl ParsedPolicy {
         (resource.kind().descriptor().readable)(spec)?;
         let items = |list: &str| spec.get(list).and_then(Value::as_array).into_iter().flatten();
         let target = spec.get("targetRef").map(Option::<TargetRef>::deserialize).transpose()?.flatten();
-        let to = items("to").map(ToItem::read).collect::<Result<_, _>>()?;
+        let to = items("to").map(OutboundPolicyItem::read).collect::<Result<_, _>>()?;
         // Kuma 2's `from` items apply to all inbound traffic.
-        let mut rules: Vec<_> = items("rules").chain(items("from")).map(RuleItem::read).collect::<Result<_, _>>()?;
+        let mut rules: Vec<_> = items("rules")
+            .chain(items("from"))
+            .map(InboundPolicyItem::read)
+            .collect::<Result<_, _>>()?;
         if resource.kind() == Kind::MeshTrafficPermission && resource.label(DENY_IN_ALL_ZONES) == Some("true") {
-            rules.iter_mut().try_for_each(RuleItem::deny_in_all_zones)?;
+            rules.iter_mut().try_for_each(InboundPolicyItem::deny_in_all_zones)?;
         }
         let is_about_proxy = resource.kind().descriptor().policy.is_some_and(|policy| policy.proxy);
         let conf = spec.get("default").filter(|_| is_about_proxy).cloned().map(Arc::new);
@@ -133,7 +136,7 @@ impl ParsedPolicy {
     }
 }
 
-impl ToItem {
+impl OutboundPolicyItem {
     fn read(item: &Value) -> Result<Self, serde_json::Error> {
         let target = TargetRef::deserialize(item.get("targetRef").unwrap_or(&Value::Null))?;
         let conf = match item.get("default") {
@@ -154,7 +157,7 @@ impl ToItem {
     }
 }
 
-impl RuleItem {
+impl InboundPolicyItem {
     /// Lets each exact ID in the `deny` list of a permission match in every trust domain. The stored policy keeps the IDs of the zones
     /// that were known, so a zone of an earlier release or of Kuma still denies those.
     fn deny_in_all_zones(&mut self) -> Result<(), serde_json::Error> {

@@ -9,13 +9,13 @@ use crate::{merge::merge_confs, outbound::RuleOrigin, policy::ParsedPolicy, type
 
 /// The merged configuration of all policies of one kind that apply to a proxy as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ProxyRule {
+pub struct ProxyWideRule {
     pub conf: Arc<Value>,
     /// The policies that were merged into this rule, in rising precedence.
     pub origins: Vec<RuleOrigin>,
 }
 
-impl ProxyRule {
+impl ProxyWideRule {
     /// Merges policies given in rising precedence. Returns `None` if none has a configuration.
     pub(crate) fn new<'a>(policies: impl Iterator<Item = &'a ParsedPolicy>) -> Option<Self> {
         let confs: Vec<(&ParsedPolicy, &Arc<Value>)> = policies.filter_map(|policy| Some((policy, policy.conf.as_ref()?))).collect();

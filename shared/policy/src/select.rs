@@ -21,7 +21,7 @@ use crate::parsed::ParsedResource;
 
 /// The parts of a proxy that a policy applies to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct SelectedSections {
+pub struct SelectedProxySections {
     /// Section names of inbounds and of listeners.
     pub sections: BTreeSet<String>,
     /// Whether the policy selects a proxy that has no inbounds or listeners. Such a proxy is a delegated gateway, or belongs to an
@@ -29,7 +29,7 @@ pub struct SelectedSections {
     pub whole: bool,
 }
 
-impl SelectedSections {
+impl SelectedProxySections {
     /// Whether the policy does not apply to the proxy at all.
     pub fn is_empty(&self) -> bool {
         self.sections.is_empty() && !self.whole
@@ -52,15 +52,15 @@ pub fn selects(
     policy: &Resource,
     target: Option<&TargetRef>,
     dataplane: &ParsedResource<Dataplane>,
-) -> Result<SelectedSections, UnsupportedTarget> {
+) -> Result<SelectedProxySections, UnsupportedTarget> {
     let proxy = &dataplane.resource;
     if !same_zone(policy, proxy) || !same_namespace(policy, proxy) || RolloutShare::of(policy).is_some_and(|share| !share.contains(proxy)) {
-        return Ok(SelectedSections::default());
+        return Ok(SelectedProxySections::default());
     }
     let gateway = dataplane.spec.networking.gateway.is_some();
     let proxy_type = if gateway { ProxyType::Gateway } else { ProxyType::Sidecar };
     if target.is_some_and(|t| !t.proxy_types.is_empty() && !t.proxy_types.contains(&proxy_type)) {
-        return Ok(SelectedSections::default());
+        return Ok(SelectedProxySections::default());
     }
     let section = match target {
         None => None,
@@ -68,7 +68,7 @@ pub fn selects(
             TargetKind::Mesh => None,
             TargetKind::Dataplane => {
                 if !t.labels.as_ref().is_none_or(|wanted| has_labels(proxy, wanted)) {
-                    return Ok(SelectedSections::default());
+                    return Ok(SelectedProxySections::default());
                 }
                 t.section_name.as_deref().filter(|s| !s.is_empty())
             }
@@ -82,7 +82,7 @@ pub fn selects(
         .iter()
         .map(|i| i.section())
         .chain(net.listeners.iter().map(|l| l.section()));
-    Ok(SelectedSections {
+    Ok(SelectedProxySections {
         sections: sections.filter(|have| section.is_none_or(|s| s == have)).collect(),
         whole: gateway || (only_calls && section.is_none()),
     })

@@ -1,5 +1,5 @@
 //! A cache of merged rules, shared by all proxies to which the same policies apply.
-//! Invariant: a [`SharedRules`] belongs to one set of policies and destinations. Create a new one when either changes.
+//! Invariant: a [`MergedRuleCache`] belongs to one set of policies and destinations. Create a new one when either changes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,7 +16,7 @@ use ursa_model::{
 use crate::{
     inbound::InboundRules,
     order,
-    outbound::ResourceRules,
+    outbound::OutboundResourceRules,
     policy::{ParsedPolicy, PolicyIndex},
 };
 
@@ -25,10 +25,10 @@ type PolicyIndexes = Vec<u32>;
 
 /// Caches merged rules for proxies to which the same policies apply. Create a new one when the policies or destinations change.
 #[derive(Debug, Default)]
-pub struct SharedRules {
+pub struct MergedRuleCache {
     sorted: OnceLock<BTreeMap<Kind, Sorted>>,
     inbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<InboundRules>>>,
-    outbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<ResourceRules>>>,
+    outbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<OutboundResourceRules>>>,
 }
 
 /// The policies of one kind.
@@ -61,7 +61,7 @@ impl Sorted {
     }
 }
 
-impl SharedRules {
+impl MergedRuleCache {
     /// The policies of a kind that may apply to a proxy, with their indexes, in rising precedence.
     pub(crate) fn candidates<'a>(&'a self, policies: &PolicyIndex, kind: Kind, dataplane: &Resource) -> Vec<(u32, &'a ParsedPolicy)> {
         let sorted = self.sorted.get_or_init(|| {
@@ -91,8 +91,8 @@ impl SharedRules {
         &self,
         kind: Kind,
         chosen: &[(u32, &ParsedPolicy)],
-        build: impl FnOnce() -> ResourceRules,
-    ) -> Arc<ResourceRules> {
+        build: impl FnOnce() -> OutboundResourceRules,
+    ) -> Arc<OutboundResourceRules> {
         once(&self.outbound, kind, chosen, build)
     }
 }

@@ -34,7 +34,7 @@ pub fn strategy(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> Option<Loa
 
 /// When the endpoints of other zones are used.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum CrossZoneUse {
+pub enum CrossZoneRoutingMode {
     /// Other zones are tried after the endpoints of the caller's zone. This is the default.
     #[default]
     Last,
@@ -44,7 +44,7 @@ pub enum CrossZoneUse {
     By(Vec<FailoverTo>),
 }
 
-impl CrossZoneUse {
+impl CrossZoneRoutingMode {
     /// Reads the order of zones for a caller in `zone`.
     pub fn of(locality: &LocalityAwareness, to: &DestinationPort<'_>, zone: &str) -> Self {
         let applies = |rule: &&ZoneFailover| rule.from.as_ref().is_none_or(|from| from.zones.iter().any(|named| named == zone));

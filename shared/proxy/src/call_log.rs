@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::unix::pipe;
-use ursa_runtime::{OnExit, TaskGroup};
+use ursa_runtime::{TaskExitPolicy, TaskGroup};
 
 mod outside;
 mod taps;
@@ -35,7 +35,7 @@ pub(crate) fn start(tasks: &TaskGroup, taps: ActiveTaps, outside: OutsideHosts) 
             bytes.clear();
         }
     };
-    tasks.spawn("call-log", OnExit::Ignore, |cancel| async move {
+    tasks.spawn("call-log", TaskExitPolicy::Ignore, |cancel| async move {
         cancel.run_until_cancelled(read).await;
     });
     Ok(Arc::new(writer))

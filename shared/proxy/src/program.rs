@@ -15,10 +15,10 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_runtime::lock::DataLock;
+use ursa_runtime::lock::DataFolderLock;
 use ursa_runtime::{
-    CancellationToken, ExitStatus, OnExit, PropagationLog, Readiness, ReadinessGuard, SharedRegistry, StopReason, TaskGroup, config,
-    diagnostics, lock, serve, telemetry, tls,
+    CancellationToken, ExitStatus, ProcessStopReason, PropagationLog, Readiness, ReadinessGuard, SharedMetricsRegistry, TaskExitPolicy,
+    TaskGroup, config, diagnostics, lock, serve, telemetry, tls,
 };
 
 use crate::acceptance::Acceptance;
@@ -98,7 +98,7 @@ pub struct CompanionContext {
     /// The task group for the tasks that the program runs beside Envoy. They are cancelled when Envoy has exited.
     pub tasks: TaskGroup,
     /// Registry for the metrics of the tasks that the program runs beside Envoy.
-    pub registry: SharedRegistry,
+    pub registry: SharedMetricsRegistry,
     /// Watches the mesh's DNS names at the control planes from which the bootstrap is fetched.
     pub names: DnsTableWatcher,
     /// The working folder, which holds the sockets that Envoy shares with this process.
@@ -212,7 +212,7 @@ pub fn run(
 
         if let Some(file) = token_file {
             let (token, folder) = (token.clone(), folder.path.clone());
-            late.spawn("token", OnExit::Ignore, |cancel| token.follow(file, folder, cancel));
+            late.spawn("token", TaskExitPolicy::Ignore, |cancel| token.follow(file, folder, cancel));
         }
         let beside = CompanionContext {
             tasks: late.clone(),
@@ -230,13 +230,13 @@ pub fn run(
         if spec.is_ingress || !hot_restart.as_ref().is_some_and(|hot| hot.is_successor()) {
             let not_ready = beside.not_ready("Envoy to accept its configuration");
             let follow = acceptance.follow(beside.names.clone(), beside.phases.clone(), not_ready, spec.is_ingress);
-            late.spawn("acceptance", OnExit::Ignore, |cancel| async move {
+            late.spawn("acceptance", TaskExitPolicy::Ignore, |cancel| async move {
                 cancel.run_until_cancelled(follow).await;
             });
         }
         let is_in_pod = config.account_token_file.is_some();
         let limits = LogLimits::new(&folder.path.join(LogFile::NAME), config.envoy.log_max_bytes, is_in_pod);
-        late.spawn("log-limits", OnExit::Ignore, |cancel| limits.run(cancel));
+        late.spawn("log-limits", TaskExitPolicy::Ignore, |cancel| limits.run(cancel));
         let pre_stop = CancellationToken::new();
         if is_in_pod {
             serve_pre_stop(&beside, pre_stop.clone())?;
@@ -247,7 +247,7 @@ pub fn run(
             let (dataplane, is_redirected) = (spec.dataplane.as_deref(), spec.transparent_proxy.is_some());
             let faults =
                 control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), is_redirected).with_capture(spec.captures_all);
-            late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
+            late.spawn("faults", TaskExitPolicy::Ignore, |cancel| faults.run(phases, cancel));
         }
         if let Some(start) = companion {
             start(beside).await?;
@@ -291,7 +291,7 @@ fn serve_pre_stop(beside: &CompanionContext, has_run: CancellationToken) -> Resu
     let path = beside.work_dir.join(pre_stop::SOCKET);
     let listener = pre_stop::listen(&path).map_err(|source| Error::Socket { path, source })?;
     let hooks = pre_stop::serve(listener, beside.phases.clone(), has_run);
-    beside.tasks.spawn("pre-stop", OnExit::Ignore, |cancel| async move {
+    beside.tasks.spawn("pre-stop", TaskExitPolicy::Ignore, |cancel| async move {
         cancel.run_until_cancelled(hooks).await;
     });
     Ok(())
@@ -300,14 +300,14 @@ fn serve_pre_stop(beside: &CompanionContext, has_run: CancellationToken) -> Resu
 /// Runs the supervisor. When `retired` fires, the `late` tasks end, and the process ends without an error once the supervisor is done.
 fn supervise(supervisor: EnvoySupervisor, tasks: &TaskGroup, late: TaskGroup, retired: CancellationToken) {
     let (owner, was_replaced) = (tasks.clone(), retired.clone());
-    tasks.spawn_fallible("proxy", OnExit::Shutdown, |cancel| {
+    tasks.spawn_fallible("proxy", TaskExitPolicy::Shutdown, |cancel| {
         supervisor.run(cancel).inspect_ok(move |()| {
             if was_replaced.is_cancelled() {
-                owner.stop(StopReason::Requested);
+                owner.stop(ProcessStopReason::Requested);
             }
         })
     });
-    tasks.spawn("retirement", OnExit::Ignore, |cancel| async move {
+    tasks.spawn("retirement", TaskExitPolicy::Ignore, |cancel| async move {
         if cancel.run_until_cancelled(retired.cancelled()).await.is_some() {
             late.cancel_token().cancel();
         }
@@ -317,7 +317,7 @@ fn supervise(supervisor: EnvoySupervisor, tasks: &TaskGroup, late: TaskGroup, re
 /// Makes Envoy reopen its log files at each signal, also while it drains. The signal itself is not forwarded, because it would end an Envoy
 /// that has not installed its handler yet. Source: Envoy, `operations/admin`, "/reopen_logs".
 fn reopen_logs(tasks: &TaskGroup, mut signals: Signal, mut phases: watch::Receiver<SupervisorPhase>) {
-    tasks.spawn("reopen-logs", OnExit::Ignore, |cancel| async move {
+    tasks.spawn("reopen-logs", TaskExitPolicy::Ignore, |cancel| async move {
         let mut envoy = None;
         loop {
             tokio::select! {
@@ -364,7 +364,7 @@ fn start_reports(
     spec.call_log = log
         .inspect_err(|error| warn!(%error, "this proxy cannot be tapped: it cannot open a pipe through /proc"))
         .ok();
-    of_envoy.spawn("taps", OnExit::Ignore, |cancel| taps.clone().expire(cancel));
+    of_envoy.spawn("taps", TaskExitPolicy::Ignore, |cancel| taps.clone().expire(cancel));
     let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance).with_taps(taps);
     let traffic = TrafficReporter::new(
         client.clone(),
@@ -390,23 +390,23 @@ fn start_reports(
         sockets: beside.sockets.clone(),
         redirected: spec.transparent_proxy.is_some(),
     });
-    tasks.spawn("zone-watch", OnExit::Ignore, |cancel| {
+    tasks.spawn("zone-watch", TaskExitPolicy::Ignore, |cancel| {
         names.clone().watch_zone(phases.clone(), cancel)
     });
     let (asked, counted) = (phases.clone(), phases.clone());
-    tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(asked, cancel));
-    tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));
+    tasks.spawn("questions", TaskExitPolicy::Ignore, |cancel| questions.answer(asked, cancel));
+    tasks.spawn("traffic", TaskExitPolicy::Ignore, |cancel| traffic.run(counted, cancel));
 }
 
 /// Makes a panic in one of the `late` tasks stop the process, as a panic in any other task does. The `late` tasks are those that keep
 /// running until Envoy has exited.
 fn stop_with(late: &TaskGroup, tasks: &TaskGroup) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
-    tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
+    tasks.spawn("late-tasks", TaskExitPolicy::Ignore, |cancel| async move {
         tokio::select! {
             biased;
             () = cancel.cancelled() => {}
-            () = failed.cancelled() => owner.stop(stopped.stop_reason().unwrap_or(StopReason::Requested)),
+            () = failed.cancelled() => owner.stop(stopped.stop_reason().unwrap_or(ProcessStopReason::Requested)),
         }
     });
 }
@@ -433,7 +433,7 @@ fn serve_all(
             drain_timeout: LATE_GRACE / 2,
             ..serve::ListenerLimits::default()
         };
-        late.spawn(name, OnExit::Shutdown, |cancel| {
+        late.spawn(name, TaskExitPolicy::Shutdown, |cancel| {
             sockets.in_turn(cancel.clone(), serve::http(listener, router, limits, late.clone(), cancel))
         });
     };
@@ -460,7 +460,7 @@ fn serve_all(
 struct Folder {
     path: PathBuf,
     /// The folder's lock. A temporary folder is locked too, so that a later proxy process can tell whether this process is still running.
-    _lock: DataLock,
+    _lock: DataFolderLock,
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -471,7 +471,7 @@ impl Folder {
                 // The path must be absolute. The control plane derives socket paths from it, and processes with a different current
                 // directory use those paths.
                 let path = std::path::absolute(path).map_err(Error::TempDir)?;
-                let lock = sockets.take_or(format!("lock {}", path.display()), || DataLock::acquire(&path))?;
+                let lock = sockets.take_or(format!("lock {}", path.display()), || DataFolderLock::acquire(&path))?;
                 Ok(Self {
                     path,
                     _lock: lock,
@@ -482,7 +482,7 @@ impl Folder {
                 let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempdir().map_err(Error::TempDir)?;
                 Ok(Self {
                     path: temporary.path().to_owned(),
-                    _lock: DataLock::acquire(temporary.path())?,
+                    _lock: DataFolderLock::acquire(temporary.path())?,
                     _temporary: Some(temporary),
                 })
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
 
-use crate::question::{self, DiagnosticQuery, QueryReply};
+use crate::question::{self, DiagnosticQuery, DiagnosticReply};
 use crate::survey::ProxySample;
 
 /// Maximum time for which a zone waits for its proxies before it answers. Ask again to wait longer.
@@ -36,8 +36,8 @@ pub struct ZonePropagation {
     pub offline: ProxySample,
 }
 
-impl QueryReply for ZonePropagation {
-    type To = question::InEffectQuery;
+impl DiagnosticReply for ZonePropagation {
+    type To = question::PropagationQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::InEffect;
 }
 

@@ -2,7 +2,7 @@
 //! trait that answers them.
 //!
 //! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. Only
-//! [`HeldAction::Confirm`] and [`DiagnosticQuery::Upgrade`] change anything that callers notice.
+//! [`PendingDeletionAction::Confirm`] and [`DiagnosticQuery::Upgrade`] change anything that callers notice.
 //! Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
 
 use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
@@ -14,11 +14,11 @@ use ursa_model::{Kind, Labels, Resource, ResourceKey, on_demand::LoadedServices}
 use ursa_state::GlobalRevision;
 use ursa_traffic::{
     TrafficQuery, TrafficWindow,
-    picture::{MissingCause, MissingZone},
+    picture::{MissingZone, MissingZoneCause},
     tap,
 };
 
-use crate::upgrade::{UpgradeOrder, ZoneUpgrade};
+use crate::upgrade::{ProxyUpgradeCommand, ZoneUpgrade};
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_REPLY_BYTES: usize = 32 * 1024 * 1024;
@@ -35,7 +35,7 @@ const MAX_LOGGER: usize = 64;
 
 /// A query about a running proxy, or about all proxies of a zone. Control planes send each other its serialized form.
 ///
-/// The answers of the variants up to `Config` reach the user as bytes. Each later variant has a type of its own, and a [`QueryReply`].
+/// The answers of the variants up to `Config` reach the user as bytes. Each later variant has a type of its own, and a [`DiagnosticReply`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum DiagnosticQuery {
@@ -73,77 +73,77 @@ pub enum DiagnosticQuery {
         shadow: bool,
         diff: bool,
     },
-    Destinations(DestinationsQuery),
+    Destinations(LoadedServicesQuery),
     /// The zone's traffic statistics. This variant and the later ones query a whole zone, not one proxy.
     Traffic(TrafficQuery),
     /// The single calls to a service since the last such question.
     Tap(Box<tap::TapRequest>),
-    Plan(PlanQuery),
-    Authorities(AuthoritiesQuery),
-    InEffect(InEffectQuery),
-    Checks(ChecksQuery),
-    Tokens(TokensQuery),
+    Plan(ChangePlanQuery),
+    Authorities(ZoneCaQuery),
+    InEffect(PropagationQuery),
+    Checks(HealthFindingsQuery),
+    Tokens(TokenUsageQuery),
     Upgrade(UpgradeQuery),
-    Held(HeldDeletionsQuery),
+    Held(PendingDeletionsQuery),
 }
 
 /// The answer to one type of question, which travels as JSON. The answer names its question, because other crates define some answers.
-pub trait QueryReply: Serialize + DeserializeOwned {
+pub trait DiagnosticReply: Serialize + DeserializeOwned {
     type To;
     /// The variant of [`DiagnosticQuery`] that carries the question.
     const QUESTION: fn(Self::To) -> DiagnosticQuery;
 
     /// Encodes the answer. The parameter lets the compiler check that the answer fits the question.
-    fn reply_to(&self, _question: &Self::To) -> Result<Bytes, QueryError> {
-        serde_json::to_vec(self).map(Bytes::from).map_err(QueryError::unanswered)
+    fn reply_to(&self, _question: &Self::To) -> Result<Bytes, DiagnosticQueryError> {
+        serde_json::to_vec(self).map(Bytes::from).map_err(DiagnosticQueryError::unanswered)
     }
 
-    /// Decodes the answer to [`QueryReply::QUESTION`].
-    fn from_reply(answer: Result<Bytes, QueryError>) -> Result<Self, QueryError> {
-        serde_json::from_slice(&answer?).map_err(|_| QueryError::unanswered("its control plane is of another version"))
+    /// Decodes the answer to [`DiagnosticReply::QUESTION`].
+    fn from_reply(answer: Result<Bytes, DiagnosticQueryError>) -> Result<Self, DiagnosticQueryError> {
+        serde_json::from_slice(&answer?).map_err(|_| DiagnosticQueryError::unanswered("its control plane is of another version"))
     }
 }
 
-impl QueryReply for LoadedServices {
-    type To = DestinationsQuery;
+impl DiagnosticReply for LoadedServices {
+    type To = LoadedServicesQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Destinations;
 }
 
-impl QueryReply for TrafficWindow {
+impl DiagnosticReply for TrafficWindow {
     type To = TrafficQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Traffic;
 }
 
-impl QueryReply for tap::ZoneTappedCalls {
+impl DiagnosticReply for tap::ZoneTappedCalls {
     type To = Box<tap::TapRequest>;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Tap;
 }
 
-impl QueryReply for ZoneUpgrade {
+impl DiagnosticReply for ZoneUpgrade {
     type To = UpgradeQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Upgrade;
 }
 
 /// Asks which services a proxy has loaded on demand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DestinationsQuery {}
+pub struct LoadedServicesQuery {}
 
 /// Asks which effect these resource changes would have on a zone's proxies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanQuery {
+pub struct ChangePlanQuery {
     pub changes: Vec<PlannedResource>,
 }
 
 /// Asks for a zone's CAs in a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuthoritiesQuery {
+pub struct ZoneCaQuery {
     pub mesh: String,
 }
 
 /// Asks which connected proxies do not run a change yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct InEffectQuery {
+pub struct PropagationQuery {
     /// A revision of the global control plane that the zone has stored, or a revision of the zone's own store. The history id tells
     /// which. `None` asks about all changes so far.
     pub change: Option<GlobalRevision>,
@@ -153,35 +153,35 @@ pub struct InEffectQuery {
 
 /// Asks for the results of a zone's own health checks, in one mesh or in all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChecksQuery {
+pub struct HealthFindingsQuery {
     pub mesh: Option<String>,
 }
 
 /// Asks which tokens a zone and its connected proxies use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokensQuery {}
+pub struct TokenUsageQuery {}
 
 /// Gives an order to machines and workloads, and asks for their state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeQuery {
     pub mesh: String,
-    pub order: UpgradeOrder,
+    pub order: ProxyUpgradeCommand,
     /// The units of each zone. If there are none, all zones list the units whose proxies are not up to date.
     pub units: BTreeMap<String, Vec<String>>,
 }
 
 /// Asks which resources a zone holds although the global control plane lacks them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldDeletionsQuery {
+pub struct PendingDeletionsQuery {
     /// The zones to ask. If the list is empty, all zones are asked.
     pub zones: Vec<String>,
-    pub action: HeldAction,
+    pub action: PendingDeletionAction,
 }
 
 /// An action on the resources that a zone holds although the global control plane lacks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum HeldAction {
+pub enum PendingDeletionAction {
     List,
     /// List the resources with their labels and specs.
     Export,
@@ -210,7 +210,7 @@ pub struct EnvoyRequest {
 }
 
 impl DiagnosticQuery {
-    /// Whether the question is about a whole zone, and [`QueryHandler::survey`] answers it.
+    /// Whether the question is about a whole zone, and [`DiagnosticQueryHandler::survey`] answers it.
     pub fn is_survey(&self) -> bool {
         matches!(
             self,
@@ -357,7 +357,7 @@ impl fmt::Display for EnvoyLogger {
 
 /// Why a question got no answer. Users see these messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum QueryError {
+pub enum DiagnosticQueryError {
     /// The proxy is not connected, or the proxy or its zone does not respond or rejects the query.
     #[error("{0}")]
     Unanswered(String),
@@ -367,7 +367,7 @@ pub enum QueryError {
     Busy,
 }
 
-impl QueryError {
+impl DiagnosticQueryError {
     pub fn unanswered(why: impl fmt::Display) -> Self {
         Self::Unanswered(why.to_string())
     }
@@ -375,9 +375,9 @@ impl QueryError {
     /// Returns the entry for a list of the zones that gave no answer.
     pub fn of_zone(&self, zone: String) -> MissingZone {
         let cause = match self {
-            Self::Unanswered(_) => MissingCause::Other,
-            Self::ZoneOffline(_) => MissingCause::Offline,
-            Self::Busy => MissingCause::Busy,
+            Self::Unanswered(_) => MissingZoneCause::Other,
+            Self::ZoneOffline(_) => MissingZoneCause::Offline,
+            Self::Busy => MissingZoneCause::Busy,
         };
         let reason = self.to_string();
         MissingZone { zone, reason, cause }
@@ -385,21 +385,21 @@ impl QueryError {
 }
 
 /// A pending answer. It has its own timeout. Dropping it cancels the question.
-pub type ReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, QueryError>> + Send>>;
+pub type DiagnosticReplyFuture = Pin<Box<dyn Future<Output = Result<Bytes, DiagnosticQueryError>> + Send>>;
 
 /// A future that returns the traffic of each zone, or the reason why it is missing.
-pub type TrafficFuture = Pin<Box<dyn Future<Output = Vec<Result<TrafficWindow, MissingZone>>> + Send>>;
+pub type ZoneTrafficFuture = Pin<Box<dyn Future<Output = Vec<Result<TrafficWindow, MissingZone>>> + Send>>;
 
 /// A future that returns the name and the answer of each zone.
-pub type ZoneRepliesFuture = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, QueryError>)>> + Send>>;
+pub type ZoneRepliesFuture = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, DiagnosticQueryError>)>> + Send>>;
 
 /// Answers diagnostic queries about running proxies, such as config dumps and traffic statistics.
-pub trait QueryHandler: Send + Sync + 'static {
+pub trait DiagnosticQueryHandler: Send + Sync + 'static {
     /// Runs a query about one proxy. `dataplane` must be the proxy's resource as stored on this control plane.
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture;
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture;
 
     /// Returns the traffic of this zone. A global control plane returns that of all zones.
-    fn traffic(&self, _query: TrafficQuery) -> TrafficFuture {
+    fn traffic(&self, _query: TrafficQuery) -> ZoneTrafficFuture {
         Box::pin(std::future::ready(Vec::new()))
     }
 
@@ -475,9 +475,9 @@ mod tests {
             let question: DiagnosticQuery = serde_json::from_str(json).unwrap();
             assert_eq!(serde_json::to_string(&question).unwrap(), json);
         }
-        let missing = QueryError::ZoneOffline("a".to_owned()).of_zone("a".to_owned());
+        let missing = DiagnosticQueryError::ZoneOffline("a".to_owned()).of_zone("a".to_owned());
         let json = r#"{"zone":"a","reason":"zone a is offline: it is connected to no node of the global control plane"}"#;
-        assert_eq!(missing.cause, MissingCause::Offline);
+        assert_eq!(missing.cause, MissingZoneCause::Offline);
         assert_eq!(serde_json::to_string(&missing).unwrap(), json);
         assert_eq!(serde_json::from_str::<MissingZone>(json).unwrap().reason, missing.reason);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;
 use ursa_traffic::picture::MissingZone;
 
-use crate::question::{self, DiagnosticQuery, QueryHandler, QueryReply};
+use crate::question::{self, DiagnosticQuery, DiagnosticQueryHandler, DiagnosticReply};
 
 /// The answers of the zones, and the zones that gave none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -17,8 +17,8 @@ pub struct ZoneReplies<T> {
     pub missing: Vec<MissingZone>,
 }
 
-impl<T: QueryReply> ZoneReplies<T> {
-    pub async fn ask(respondent: &dyn QueryHandler, question: T::To) -> Self {
+impl<T: DiagnosticReply> ZoneReplies<T> {
+    pub async fn ask(respondent: &dyn DiagnosticQueryHandler, question: T::To) -> Self {
         let (mut zones, mut missing) = (Vec::new(), Vec::new());
         for (zone, answer) in respondent.survey(T::QUESTION(question)).await {
             match T::from_reply(answer) {
@@ -33,7 +33,8 @@ impl<T: QueryReply> ZoneReplies<T> {
 /// What a change would do to the proxies of a zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ZonePlan {
+#[schemars(rename = "ZonePlan")]
+pub struct ZoneChangePlan {
     pub zone: String,
     pub proxies: usize,
     /// Number of proxies whose configuration would change.
@@ -49,8 +50,8 @@ pub struct ZonePlan {
     pub closes_streams: bool,
 }
 
-impl QueryReply for ZonePlan {
-    type To = question::PlanQuery;
+impl DiagnosticReply for ZoneChangePlan {
+    type To = question::ChangePlanQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Plan;
 }
 
@@ -110,9 +111,10 @@ pub struct FieldDifference {
 /// The certificate authorities of one mesh in one zone, and whether the zone's proxies are up to date with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ZoneAuthorities {
+#[schemars(rename = "ZoneAuthorities")]
+pub struct ZoneCaStatus {
     pub zone: String,
-    pub identities: Vec<IdentityAuthority>,
+    pub identities: Vec<IdentityCaStatus>,
     /// Fingerprints of all roots that the zone gives to its proxies.
     pub trusted: BTreeSet<String>,
     /// Connected proxies that have not accepted their newest configuration yet.
@@ -121,8 +123,8 @@ pub struct ZoneAuthorities {
     pub offline: ProxySample,
 }
 
-impl QueryReply for ZoneAuthorities {
-    type To = question::AuthoritiesQuery;
+impl DiagnosticReply for ZoneCaStatus {
+    type To = question::ZoneCaQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Authorities;
 }
 
@@ -171,7 +173,8 @@ impl std::fmt::Display for ProxySample {
 /// The CA of one MeshIdentity in one zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct IdentityAuthority {
+#[schemars(rename = "IdentityAuthority")]
+pub struct IdentityCaStatus {
     pub identity: String,
     /// Whether the MeshIdentity was created in this zone.
     pub is_local: bool,

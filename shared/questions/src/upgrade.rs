@@ -15,7 +15,7 @@ const MAX_WORKLOAD: usize = 46;
 /// An order to a machine or a Kubernetes workload during an upgrade of proxies. The number identifies the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum UpgradeOrder {
+pub enum ProxyUpgradeCommand {
     /// Change nothing.
     Look,
     Upgrade(u64),
@@ -24,7 +24,7 @@ pub enum UpgradeOrder {
 }
 
 /// Writes the order as a machine's installer reads it.
-impl fmt::Display for UpgradeOrder {
+impl fmt::Display for ProxyUpgradeCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Look => f.write_str("look"),
@@ -34,7 +34,7 @@ impl fmt::Display for UpgradeOrder {
     }
 }
 
-impl FromStr for UpgradeOrder {
+impl FromStr for ProxyUpgradeCommand {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -119,13 +119,17 @@ mod tests {
 
     #[test]
     fn upgrade_orders_round_trip_as_text() {
-        for order in [UpgradeOrder::Look, UpgradeOrder::Upgrade(7), UpgradeOrder::GoBack(u64::MAX)] {
+        for order in [
+            ProxyUpgradeCommand::Look,
+            ProxyUpgradeCommand::Upgrade(7),
+            ProxyUpgradeCommand::GoBack(u64::MAX),
+        ] {
             assert_eq!(order.to_string().parse(), Ok(order));
         }
         assert!(
             ["", "upgrade", "upgrade=/tmp/x", "look=1"]
                 .iter()
-                .all(|text| text.parse::<UpgradeOrder>().is_err())
+                .all(|text| text.parse::<ProxyUpgradeCommand>().is_err())
         );
     }
 }

@@ -53,10 +53,10 @@ pub use reading::in_effect::IN_EFFECT_HEADER;
 pub use reading::wait::{APPLIED_HEADER, WAIT_HEADER};
 pub use router::{router, router_with};
 pub use routing::call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, RequestContext, STALE_HEADER};
-pub use routing::operation::{ApiOperation, RequiredRight};
+pub use routing::operation::{ApiOperation, RequiredPermission};
 pub use routing::route::{ApiRoute, RouteHandler};
 pub use routing::{gui::GuiFiles, input::TypedBody};
-pub use warnings::StoredWarnings;
+pub use warnings::ResourceWarningChecker;
 pub use writing::propose_error;
 
 /// A function that returns what the control plane knows about itself.

@@ -5,7 +5,7 @@ use axum::{Router, extract::Request, middleware::from_fn_with_state, routing::on
 use http::Uri;
 
 use crate::base::{Error, RawHandlerResult, absent, parameters};
-use crate::routing::{ApiRoute, RequestContext, RequiredRight, Shared, gate, gui};
+use crate::routing::{ApiRoute, RequestContext, RequiredPermission, Shared, gate, gui};
 use crate::{ApiContext, credentials, describing, inspecting, reading, streaming, writing};
 
 /// Builds the router of the REST API.
@@ -61,7 +61,7 @@ async fn serve(shared: Arc<Shared>, route: Arc<ApiRoute>, request: Request) -> R
     }
     parameters::check_values(&call.query, &known)?;
     // A provisional view may lack the caller's role, so only the newest view denies.
-    if !matches!(operation.right, RequiredRight::WriteKind(_)) || (call.basis.is_some() && call.authorize().is_err()) {
+    if !matches!(operation.right, RequiredPermission::WriteKind(_)) || (call.basis.is_some() && call.authorize().is_err()) {
         call.refresh().await?;
     }
     if !operation.authorizes_late {

@@ -6,22 +6,23 @@ use axum::body::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::{Resource, Timestamp, ZoneName, kind::ALL};
-use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReplyFuture};
 use ursa_runtime::TaskGroup;
 use ursa_state::{
-    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedTier, ObservedView, ResourceCatalog, StoreCommand, StoreState, StoreView,
+    ApplyOutcome, Changeset, ControlPlaneRole, HistoryId, ObservedStateStore, ObservedStateView, ResourceCatalog, StoreCommand, StoreState,
+    StoreView,
     events::{EventFilter, NewEvent, StoredEvent},
-    observed::ObservedChange,
+    observed::ObservedStateChange,
 };
 
-use ursa_backend::{ApiBackend, BoxFuture, ControlPlaneMode, EventSource, ProposeError, ReadFreshness, StoreUnavailable};
+use ursa_backend::{ApiBackend, BoxFuture, ControlPlaneMode, EventLogReader, ProposeError, ReadFreshness, StoreUnavailable};
 
 /// An in-memory backend: a [`StoreState`] behind a mutex. Every proposal is applied at once. Clones share the state.
 #[derive(Clone)]
 pub struct MemoryBackend {
     role: ControlPlaneRole,
     inner: Arc<Mutex<Inner>>,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     events: Arc<MemoryEvents>,
     views: watch::Sender<StoreView>,
 }
@@ -43,7 +44,7 @@ impl Default for MemoryEvents {
     }
 }
 
-impl EventSource for MemoryEvents {
+impl EventLogReader for MemoryEvents {
     fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>> {
         let all = self.all.lock();
         let older = all.iter().rev().filter(|event| than.is_none_or(|than| event.id < than));
@@ -89,7 +90,7 @@ impl MemoryBackend {
                 ControlPlaneRole::Zone
             },
             inner: Arc::default(),
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             events: Arc::default(),
             views: watch::Sender::default(),
         };
@@ -124,9 +125,9 @@ impl MemoryBackend {
             index: inner.index,
             ..Inner::default()
         };
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         let view = self.observed.view();
-        let all = ALL.iter().flat_map(|kind| view.list(*kind)).map(|r| ObservedChange::Put {
+        let all = ALL.iter().flat_map(|kind| view.list(*kind)).map(|r| ObservedStateChange::Put {
             key: r.key.clone(),
             labels: r.labels.clone(),
             spec: r.spec.clone(),
@@ -163,7 +164,7 @@ impl MemoryBackend {
     }
 
     /// Applies observations to the in-memory state that is not written to the Raft log, such as insights.
-    pub fn observe(&self, batch: impl IntoIterator<Item = ObservedChange>) {
+    pub fn observe(&self, batch: impl IntoIterator<Item = ObservedStateChange>) {
         self.observed.apply(Timestamp(1), batch);
     }
 
@@ -206,10 +207,10 @@ impl MemoryBackend {
 /// A fake for queries to proxies. It responds with the query itself, as JSON. Queries about a proxy named `offline` fail.
 struct Echo;
 
-impl QueryHandler for Echo {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture {
         let answer: Result<Bytes, _> = match dataplane.name() {
-            "offline" => Err(QueryError::unanswered("it is offline")),
+            "offline" => Err(DiagnosticQueryError::unanswered("it is offline")),
             _ => Ok(serde_json::to_vec(&question).unwrap_or_default().into()),
         };
         Box::pin(std::future::ready(answer))
@@ -244,7 +245,7 @@ impl ApiBackend for MemoryBackend {
         Box::pin(async move { answer })
     }
 
-    fn observed(&self) -> watch::Receiver<ObservedView> {
+    fn observed(&self) -> watch::Receiver<ObservedStateView> {
         self.observed.subscribe()
     }
 
@@ -252,11 +253,11 @@ impl ApiBackend for MemoryBackend {
         Some((self.views.subscribe(), self.events.tasks.clone()))
     }
 
-    fn events(&self) -> Option<Arc<dyn EventSource>> {
+    fn events(&self) -> Option<Arc<dyn EventLogReader>> {
         Some(self.events.clone())
     }
 
-    fn respondent(&self) -> Option<Arc<dyn QueryHandler>> {
+    fn respondent(&self) -> Option<Arc<dyn DiagnosticQueryHandler>> {
         Some(Arc::new(Echo))
     }
 

@@ -11,7 +11,7 @@ use ursa_model::{
     kind::ca_rotation::{CaRotation, CaRotationStep},
     labels,
 };
-use ursa_questions::survey::{CaSummary, IdentityAuthority, ZoneAuthorities, ZoneReplies};
+use ursa_questions::survey::{CaSummary, IdentityCaStatus, ZoneCaStatus, ZoneReplies};
 use ursa_state::{PutOp, StoreView, WriteOp, WritePrecondition};
 
 use crate::relays::RelayByZone;
@@ -47,7 +47,7 @@ pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &StoreView) -> WriteO
 
 /// Returns one message for each zone that blocks the CA rotation, because the zone does not respond or has proxies that are offline or
 /// reject their configuration, or because it is a hidden zone whose relay is left out. Each message names the flag that lets the rotation continue anyway.
-pub fn obstacles(rotation: &CaRotation, survey: &ZoneReplies<ZoneAuthorities>, relays: &RelayByZone) -> Vec<String> {
+pub fn obstacles(rotation: &CaRotation, survey: &ZoneReplies<ZoneCaStatus>, relays: &RelayByZone) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
         format!(
@@ -70,7 +70,7 @@ pub fn obstacles(rotation: &CaRotation, survey: &ZoneReplies<ZoneAuthorities>, r
     zones.chain(proxies).chain(hidden).collect()
 }
 
-fn taking_part<'a>(rotation: &CaRotation, survey: &'a ZoneReplies<ZoneAuthorities>) -> impl Iterator<Item = &'a ZoneAuthorities> {
+fn taking_part<'a>(rotation: &CaRotation, survey: &'a ZoneReplies<ZoneCaStatus>) -> impl Iterator<Item = &'a ZoneCaStatus> {
     survey.zones.iter().filter(|zone| !rotation.without.contains(&zone.zone))
 }
 
@@ -78,12 +78,7 @@ fn taking_part<'a>(rotation: &CaRotation, survey: &'a ZoneReplies<ZoneAuthoritie
 ///
 /// # Errors
 /// The rotation must wait. The message says what it waits for.
-pub fn next(
-    identity: &str,
-    rotation: &CaRotation,
-    survey: &ZoneReplies<ZoneAuthorities>,
-    relays: &RelayByZone,
-) -> Result<CaRotation, String> {
+pub fn next(identity: &str, rotation: &CaRotation, survey: &ZoneReplies<ZoneCaStatus>, relays: &RelayByZone) -> Result<CaRotation, String> {
     if let Some(obstacle) = obstacles(rotation, survey, relays).into_iter().next() {
         return Err(obstacle);
     }
@@ -134,7 +129,7 @@ pub fn next(
 
 /// Returns a zone's new CA if the zone does not issue certificates with that CA yet. Returns `None` if the zone has finished the current
 /// step. The error says what the zone still has to do.
-fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a CaSummary>, String> {
+fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityCaStatus) -> Result<Option<&'a CaSummary>, String> {
     let is_new = |ca: &&CaSummary| ca.rotation.as_ref() == Some(&rotation.id);
     if let Some(problem) = &facts.problem {
         return Err(format!("cannot issue certificates: {problem}"));

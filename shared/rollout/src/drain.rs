@@ -16,7 +16,7 @@ mod services;
 mod supervisor;
 mod zones;
 
-pub use plan::{DrainPlan, MovingService, StayingService, TakeoverZone};
+pub use plan::{DrainPlan, DrainTakeoverZone, ServiceKeptInDrain, ServiceShiftedByDrain};
 pub use record::{DrainDirection, DrainPeriodStats, DrainPhase, DrainRecord, DrainStatus, ZoneDrain};
-pub use request::{DrainRefusal, DrainRequest, DrainResult};
+pub use request::{DrainRequest, DrainResult, DrainStartError};
 pub use supervisor::DrainSupervisor;

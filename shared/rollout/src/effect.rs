@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ursa_model::kind::dataplane_insight::BEHIND_AFTER;
 use ursa_questions::{
     in_effect::{LaggingProxy, ZonePropagation},
-    question::{self, QueryHandler},
+    question::{self, DiagnosticQueryHandler},
     survey::ZoneReplies,
 };
 use ursa_state::{GlobalRevision, ResourceCatalog};
@@ -53,9 +53,9 @@ pub(crate) fn describe(lags: &[Lag<'_>], what: &str) -> Option<String> {
 
 impl Effect {
     /// Without a `revision`, asks about all changes so far.
-    pub(crate) async fn ask(revision: Option<u64>, catalog: &ResourceCatalog, respondent: &dyn QueryHandler) -> Self {
+    pub(crate) async fn ask(revision: Option<u64>, catalog: &ResourceCatalog, respondent: &dyn DiagnosticQueryHandler) -> Self {
         let history = catalog.durable.history_id();
-        let question = question::InEffectQuery {
+        let question = question::PropagationQuery {
             change: revision.map(|revision| GlobalRevision { history, revision }),
             wait_ms: 0,
         };

@@ -114,7 +114,7 @@ impl Measure {
 
 /// A set of calls that one statistical test covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GateCallGroup {
+pub enum RolloutGateCallGroup {
     Edge(Box<TrafficEdge>),
     From(CallingWorkload),
     /// Calls to the service of this name, in all zones.
@@ -122,7 +122,7 @@ pub enum GateCallGroup {
     All,
 }
 
-impl fmt::Display for GateCallGroup {
+impl fmt::Display for RolloutGateCallGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Edge(edge) => write!(f, "calls from {} in {} to {}", edge.from, edge.from.zone, edge.to),
@@ -135,9 +135,9 @@ impl fmt::Display for GateCallGroup {
 
 /// A gate's report that a group of calls fails more often, is slower or has become rarer than before.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GateFailure {
+pub struct RolloutGateFailure {
     pub gate: RolloutGate,
-    pub group: GateCallGroup,
+    pub group: RolloutGateCallGroup,
     /// A sentence for the user that gives the numbers.
     pub text: String,
     /// Whether the rollout is the likely cause. It is `false` if calls through unchanged proxies show the same problem, or if there is
@@ -261,7 +261,7 @@ impl Tally {
         (self.bad - self.expected) / self.calls
     }
 
-    fn text(&self, measure: Measure, group: &GateCallGroup) -> String {
+    fn text(&self, measure: Measure, group: &RolloutGateCallGroup) -> String {
         let what = match (measure, self.limit) {
             (Measure::Slow(_), Some(limit)) => format!("took {limit} ms or longer"),
             (Measure::Slow(_), None) => "were slow".to_owned(),
@@ -297,21 +297,21 @@ impl Tally {
 
 /// The inputs of a rollout's health checks: the call statistics from before the current wave, and those since the wave began.
 #[derive(Clone, Copy, Debug)]
-pub struct GateComparison<'a> {
+pub struct RolloutGateInput<'a> {
     pub scope: &'a RolloutScope,
     pub before: &'a WaveBaseline,
     pub now: &'a TrafficSample,
 }
 
-impl GateComparison<'_> {
+impl RolloutGateInput<'_> {
     /// Runs the health checks in `gates`, and returns the problems found. Sort order: problems that the rollout probably caused come first,
     /// then problems of a single caller and callee, then problems with stronger statistical evidence.
-    pub fn findings(&self, gates: &BTreeSet<RolloutGate>) -> Vec<GateFailure> {
+    pub fn findings(&self, gates: &BTreeSet<RolloutGate>) -> Vec<RolloutGateFailure> {
         self.findings_with_allowance(gates, Duration::ZERO)
     }
 
     /// Like [`Self::findings`], but a call may take `allowance` longer before it is slow.
-    pub(crate) fn findings_with_allowance(&self, gates: &BTreeSet<RolloutGate>, allowance: Duration) -> Vec<GateFailure> {
+    pub(crate) fn findings_with_allowance(&self, gates: &BTreeSet<RolloutGate>, allowance: Duration) -> Vec<RolloutGateFailure> {
         let by_caller = self.baselines_of_callers();
         let mut findings = Vec::new();
         let slow = [SLOW_TAIL, SLOW_TYPICAL].map(|slow| {
@@ -329,7 +329,7 @@ impl GateComparison<'_> {
         if gates.contains(&RolloutGate::Volume) {
             findings.extend(self.lost_calls());
         }
-        let rank = |finding: &GateFailure| (!finding.blames_rollout, !matches!(finding.group, GateCallGroup::Edge(_)));
+        let rank = |finding: &RolloutGateFailure| (!finding.blames_rollout, !matches!(finding.group, RolloutGateCallGroup::Edge(_)));
         findings.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.evidence.total_cmp(&a.evidence)));
         let mut slow_groups = BTreeSet::new();
         findings.retain(|finding| finding.gate != RolloutGate::Slow || slow_groups.insert(finding.group.clone()));
@@ -337,7 +337,7 @@ impl GateComparison<'_> {
     }
 
     /// Whether a group has enough fast calls to conclude that its latency is back at the baseline.
-    pub(crate) fn is_quick(&self, group: &GateCallGroup) -> bool {
+    pub(crate) fn is_quick(&self, group: &RolloutGateCallGroup) -> bool {
         let by_caller = self.baselines_of_callers();
         [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow).into_iter().all(|measure| {
             let is_quick = |tally: &Tally| tally.calls >= MIN_FAST_CALLS && tally.rise() < measure.least_rise(0.0);
@@ -369,8 +369,11 @@ impl GateComparison<'_> {
         &self,
         measure: Measure,
         by_caller: &BTreeMap<&CallingWorkload, CallCounts>,
-    ) -> (BTreeMap<GateCallGroup, Tally>, BTreeMap<GateCallGroup, Tally>) {
-        let (mut with, mut without) = (BTreeMap::<GateCallGroup, Tally>::new(), BTreeMap::<GateCallGroup, Tally>::new());
+    ) -> (BTreeMap<RolloutGateCallGroup, Tally>, BTreeMap<RolloutGateCallGroup, Tally>) {
+        let (mut with, mut without) = (
+            BTreeMap::<RolloutGateCallGroup, Tally>::new(),
+            BTreeMap::<RolloutGateCallGroup, Tally>::new(),
+        );
         let pool = CallCounts {
             connections: ASSUMED_CALLS,
             ..CallCounts::default()
@@ -403,17 +406,17 @@ impl GateComparison<'_> {
                 tally.denied = float(measure.denials(counts)).min(tally.bad);
             }
             let tallies = if has_changes { &mut with } else { &mut without };
-            for group in [GateCallGroup::To(edge.to.name.clone()), GateCallGroup::All] {
+            for group in [RolloutGateCallGroup::To(edge.to.name.clone()), RolloutGateCallGroup::All] {
                 tallies.entry(group).or_default().add(&tally);
             }
             if has_changes {
-                with.insert(GateCallGroup::Edge(Box::new(edge.clone())), tally);
+                with.insert(RolloutGateCallGroup::Edge(Box::new(edge.clone())), tally);
             }
         }
         (with, without)
     }
 
-    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&CallingWorkload, CallCounts>) -> Vec<GateFailure> {
+    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&CallingWorkload, CallCounts>) -> Vec<RolloutGateFailure> {
         let (with, without) = self.tallies(measure, by_caller);
         let needed = EVIDENCE + float(with.len() as u64).ln();
         let mut findings = Vec::new();
@@ -426,13 +429,15 @@ impl GateComparison<'_> {
             .filter(|(_, tally)| tally.evidence(measure) >= needed || is_suspicious(tally))
         {
             let others = match group {
-                GateCallGroup::Edge(edge) => without.get(&GateCallGroup::To(edge.to.name.clone())),
+                RolloutGateCallGroup::Edge(edge) => without.get(&RolloutGateCallGroup::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
             // Also compare with the calls through unchanged proxies, because a recent outage may have distorted the baseline.
             let is_certain = tally.evidence(measure) >= needed || others.is_some_and(|others| tally.evidence_against(others) >= needed);
             // For slow calls, also compare with the calls to other services. A busy machine or network slows those too.
-            let all_others = without.get(&GateCallGroup::All).filter(|_| measure.gate() == RolloutGate::Slow);
+            let all_others = without
+                .get(&RolloutGateCallGroup::All)
+                .filter(|_| measure.gate() == RolloutGate::Slow);
             let mut others = others.into_iter().chain(all_others);
             let others = others.find(|others| others.bad >= MIN_BAD_CALLS && others.rise() >= tally.rise() / 2.0);
             if measure.gate() == RolloutGate::Slow && others.is_some() && tally.rise() < MOSTLY_SLOW {
@@ -442,8 +447,8 @@ impl GateComparison<'_> {
             // Name the edge with the worst result, so that the user knows where to look. A group of edges may reach the evidence threshold
             // before any single edge does.
             let edges = with.iter().filter(|(part, _)| match (group, part) {
-                (GateCallGroup::To(service), GateCallGroup::Edge(edge)) => edge.to.name == *service,
-                (GateCallGroup::All, GateCallGroup::Edge(_)) => true,
+                (RolloutGateCallGroup::To(service), RolloutGateCallGroup::Edge(edge)) => edge.to.name == *service,
+                (RolloutGateCallGroup::All, RolloutGateCallGroup::Edge(_)) => true,
                 _ => false,
             });
             if let Some((worst, _)) = edges.max_by(|(_, a), (_, b)| (a.bad - a.expected).total_cmp(&(b.bad - b.expected))) {
@@ -460,7 +465,7 @@ impl GateComparison<'_> {
             }
             let has_other_cause = others.is_some() || tally.is_mostly_elsewhere();
             let is_explained = !tally.lacks_baseline() || tally.is_mostly_denied();
-            findings.push(GateFailure {
+            findings.push(RolloutGateFailure {
                 gate: measure.gate(),
                 group: group.clone(),
                 text,
@@ -471,21 +476,22 @@ impl GateComparison<'_> {
             });
         }
         // Prefer findings about single edges. A group of edges may also include edges whose problem has another cause.
-        let is_certain_edge = |finding: &GateFailure| matches!(finding.group, GateCallGroup::Edge(_)) && finding.evidence >= needed;
+        let is_certain_edge =
+            |finding: &RolloutGateFailure| matches!(finding.group, RolloutGateCallGroup::Edge(_)) && finding.evidence >= needed;
         if findings.iter().any(is_certain_edge) {
-            findings.retain(|finding| matches!(finding.group, GateCallGroup::Edge(_)));
+            findings.retain(|finding| matches!(finding.group, RolloutGateCallGroup::Edge(_)));
         }
         findings
     }
 
     /// Finds the ports at which a changed MeshTLS refuses callers without a sidecar. Such a caller may have been refused before the wave
     /// too, so the failed handshakes must also have doubled.
-    fn failed_handshakes(&self) -> impl Iterator<Item = GateFailure> {
+    fn failed_handshakes(&self) -> impl Iterator<Item = RolloutGateFailure> {
         self.now.failed_handshakes.iter().filter_map(|(edge, failed)| {
             let before = self.before.wave.failed_handshakes.get(edge).copied().unwrap_or(0);
-            (self.scope.has_tls_changes(edge) && float(*failed) >= MIN_BAD_CALLS + 2.0 * float(before)).then(|| GateFailure {
+            (self.scope.has_tls_changes(edge) && float(*failed) >= MIN_BAD_CALLS + 2.0 * float(before)).then(|| RolloutGateFailure {
                 gate: RolloutGate::Refused,
-                group: GateCallGroup::Edge(Box::new(edge.clone())),
+                group: RolloutGateCallGroup::Edge(Box::new(edge.clone())),
                 text: format!(
                     "{failed} connections to {} failed the TLS handshake after the rollout changed its MeshTLS: their callers may have no sidecar",
                     edge.to
@@ -500,7 +506,7 @@ impl GateComparison<'_> {
     /// Finds callers that make fewer than half of their usual calls. A call is missing from the statistics in three cases: its listener was
     /// removed, the call never ends, or a proxy that does not classify call results responds to the call directly. But a drop can also be
     /// harmless: the caller may have finished its work.
-    fn lost_calls(&self) -> Vec<GateFailure> {
+    fn lost_calls(&self) -> Vec<RolloutGateFailure> {
         // Three counts for each caller: current calls, calls expected from the baseline, and calls in the baseline period.
         let mut callers: BTreeMap<(&CallingWorkload, bool), [f64; 3]> = BTreeMap::new();
         let touched = |edge: &TrafficEdge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
@@ -547,8 +553,8 @@ impl GateComparison<'_> {
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&CallingWorkload, bool), &[f64; 3])| {
             // Take the current period's share of all calls (current plus baseline). Test whether that share is smaller than expected.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
-            let group = GateCallGroup::From(caller.clone());
-            (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| GateFailure {
+            let group = RolloutGateCallGroup::From(caller.clone());
+            (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| RolloutGateFailure {
                 gate: RolloutGate::Volume,
                 text: format!("{calls} {group} reached a service, against {expected:.0} in the same time before{also}"),
                 group,

@@ -1,5 +1,5 @@
 //! Staged rollouts: a change goes to some zones first, their traffic is monitored, and then the change continues or is rolled back. The
-//! crate has no clock and no I/O. Callers pass in the time, and a `QueryHandler` that fetches traffic statistics from the zones.
+//! crate has no clock and no I/O. Callers pass in the time, and a `DiagnosticQueryHandler` that fetches traffic statistics from the zones.
 //!
 //! ```text
 //! request ── [`start`] ──> Rollout in the store ──> zone sync sends its changes to the zones of the waves that have begun

@@ -8,14 +8,14 @@ use ursa_model::{
     Resource, Timestamp,
     kind::rollout::{Rollout, RolloutPhase, RolloutStatus},
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_state::ResourceCatalog;
-use ursa_traffic::picture::{MissingZone, TrafficFigures};
+use ursa_traffic::picture::{MissingZone, TrafficStats};
 
 use crate::{
     ActiveRollout, RolloutScope, TrafficSample, WaveBaseline,
     effect::{self, Effect},
-    gates::GateComparison,
+    gates::RolloutGateInput,
     sample::{Statistics, seconds},
     scope::Exposure,
     supervisor::gates,
@@ -69,11 +69,11 @@ pub struct RolloutProgress {
 #[schemars(rename = "Calls")]
 pub struct RolloutCallStats {
     /// Calls through proxies that have the changes, since they run them but at most in the last two minutes.
-    pub with: TrafficFigures,
+    pub with: TrafficStats,
     /// Calls between the same callers and callees as in `with`, but from before the wave began.
-    pub before: TrafficFigures,
+    pub before: TrafficStats,
     /// Calls in the same period as `with`, through proxies that get the changes later.
-    pub without: TrafficFigures,
+    pub without: TrafficStats,
     /// Problems that the gates have found in the calls, but that have not stopped the rollout so far.
     pub findings: Vec<String>,
     /// Zones that did not report their calls.
@@ -82,7 +82,7 @@ pub struct RolloutCallStats {
 
 impl RolloutProgress {
     /// Builds the report. It has no call statistics without `zones`, or after the rollout has ended.
-    pub async fn of(stored: &Arc<Resource>, catalog: &ResourceCatalog, zones: Option<&dyn QueryHandler>, now: Timestamp) -> Self {
+    pub async fn of(stored: &Arc<Resource>, catalog: &ResourceCatalog, zones: Option<&dyn DiagnosticQueryHandler>, now: Timestamp) -> Self {
         let (spec, status): (Rollout, RolloutStatus) = (stored.spec().unwrap_or_default(), stored.status().unwrap_or_default());
         let mut progress = Self {
             mesh: stored.mesh().to_owned(),
@@ -155,7 +155,7 @@ impl RolloutProgress {
 }
 
 impl RolloutCallStats {
-    async fn of(rollout: &ActiveRollout, catalog: &ResourceCatalog, zones: &dyn QueryHandler, now: Timestamp) -> Self {
+    async fn of(rollout: &ActiveRollout, catalog: &ResourceCatalog, zones: &dyn DiagnosticQueryHandler, now: Timestamp) -> Self {
         let mut scope = RolloutScope::of(rollout, catalog);
         let mut baseline = WaveBaseline::default();
         baseline.complete(rollout, catalog, zones, now).await;
@@ -172,9 +172,9 @@ impl RolloutCallStats {
         let scope = &scope;
         let figures = |sample: &TrafficSample, is_wanted: fn(Exposure) -> bool| {
             let seconds = sample.seconds.values().copied().max().unwrap_or(0);
-            TrafficFigures::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
+            TrafficStats::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
         };
-        let comparison = GateComparison {
+        let comparison = RolloutGateInput {
             scope,
             before: &baseline,
             now: &sample,

@@ -45,7 +45,7 @@ type Proxy = Arc<ParsedResource<Dataplane>>;
 
 /// The reason why the refusals of an edge are no outage.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum IntendedRefusal {
+pub enum IntendedDenialReason {
     /// A `deny` entry of a permission names the caller.
     Denial {
         policy: ResourceKey,
@@ -132,8 +132,8 @@ impl Permission {
         self.deny.iter().any(|entry| is_wanted(entry) && call.is_named_by(entry)) && self.applies_to(receiver)
     }
 
-    fn as_denial(&self) -> IntendedRefusal {
-        IntendedRefusal::Denial {
+    fn as_denial(&self) -> IntendedDenialReason {
+        IntendedDenialReason::Denial {
             policy: self.policy.resource.key.clone(),
             revision: self.policy.resource.mod_revision,
             is_lifted: matches!(self.version, Version::EndedAt(_)),
@@ -154,20 +154,20 @@ struct Topology {
 }
 
 /// Explains the refusals of calls by the permissions in a catalog. It reads each mesh at its first use.
-pub struct RefusalJudge {
+pub struct DenialClassifier {
     catalog: ResourceCatalog,
     /// Replaces the Dataplanes of the catalog.
     proxies: Option<Vec<Proxy>>,
     meshes: BTreeMap<String, (OnceLock<Vec<Permission>>, OnceLock<Topology>)>,
 }
 
-impl fmt::Debug for RefusalJudge {
+impl fmt::Debug for DenialClassifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RefusalJudge").finish_non_exhaustive()
+        f.debug_struct("DenialClassifier").finish_non_exhaustive()
     }
 }
 
-impl RefusalJudge {
+impl DenialClassifier {
     pub fn new(catalog: &ResourceCatalog) -> Self {
         // No permission applies in a mesh without an identity.
         let identities = catalog.list(Kind::MeshIdentity);
@@ -229,7 +229,7 @@ impl RefusalJudge {
 
     /// Moves the troubles that are intended refusals out of the findings in `windows`, and returns them by their reason. An edge stays in
     /// its list even without a trouble, because the changes refer to its index.
-    pub fn take_intended(&self, windows: &mut [TrafficWindow]) -> BTreeMap<IntendedRefusal, Vec<DegradedEdge>> {
+    pub fn take_intended(&self, windows: &mut [TrafficWindow]) -> BTreeMap<IntendedDenialReason, Vec<DegradedEdge>> {
         let mut intended = BTreeMap::<_, Vec<_>>::new();
         for one in windows
             .iter_mut()
@@ -249,7 +249,7 @@ impl RefusalJudge {
         intended
     }
 
-    fn explain(&self, degraded: &DegradedEdge, kind: detector::AlarmKind) -> Option<IntendedRefusal> {
+    fn explain(&self, degraded: &DegradedEdge, kind: detector::AlarmKind) -> Option<IntendedDenialReason> {
         let DegradedEdge { edge, counts, caller, .. } = degraded;
         let signs = Signs::of(counts, kind).filter(|_| !edge.to.is_passthrough())?;
         let topology = self.topology(&edge.mesh)?;
@@ -292,7 +292,7 @@ impl RefusalJudge {
             let mut all = permissions.iter();
             all.any(|one| one.allow.iter().any(|entry| call.is_named_by(entry)) && one.applies_to(at))
         };
-        (caller.never_worked && !all.iter().any(|one| is_allowed(one) || was_allowed(one))).then_some(IntendedRefusal::Stranger)
+        (caller.never_worked && !all.iter().any(|one| is_allowed(one) || was_allowed(one))).then_some(IntendedDenialReason::Stranger)
     }
 
     /// Returns the permissions of a mesh: the stored ones, those of running rollouts, and then earlier versions.

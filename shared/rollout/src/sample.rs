@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::Timestamp;
-use ursa_questions::question::{QueryHandler, TrafficFuture};
+use ursa_questions::question::{DiagnosticQueryHandler, ZoneTrafficFuture};
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{
     CallCounts, TrafficEdge, TrafficQuery, TrafficWindow,
-    ledger::{RECENT_SECONDS, ReportCoverage},
+    ledger::{RECENT_SECONDS, TrafficReportCoverage},
     picture::MissingZone,
 };
 
@@ -39,7 +39,7 @@ pub struct TrafficSample {
     /// The edges that have open connections.
     pub(crate) open: BTreeSet<TrafficEdge>,
     /// How much of the period the callers have reported. Zones of an older version do not say it.
-    pub(crate) reported: BTreeMap<TrafficEdge, ReportCoverage>,
+    pub(crate) reported: BTreeMap<TrafficEdge, TrafficReportCoverage>,
     /// The failed TLS handshakes at each port. Sidecars and zones of an older version do not count them.
     pub(crate) failed_handshakes: BTreeMap<TrafficEdge, u64>,
 }
@@ -79,7 +79,13 @@ impl WaveBaseline {
     }
 
     /// Queries the zones, and adds the counts that the baseline still lacks.
-    pub(crate) async fn complete(&mut self, rollout: &ActiveRollout, catalog: &ResourceCatalog, zones: &dyn QueryHandler, now: Timestamp) {
+    pub(crate) async fn complete(
+        &mut self,
+        rollout: &ActiveRollout,
+        catalog: &ResourceCatalog,
+        zones: &dyn DiagnosticQueryHandler,
+        now: Timestamp,
+    ) {
         let (statistics, began) = (Statistics::of(rollout, zones), rollout.status.wave_started());
         if !self.fetch(statistics, began, now).await {
             return;
@@ -123,17 +129,17 @@ impl WaveBaseline {
 /// The source of samples: the zones' statistics of one mesh, or of all meshes.
 #[derive(Clone, Copy)]
 pub(crate) struct Statistics<'a> {
-    pub(crate) zones: &'a dyn QueryHandler,
+    pub(crate) zones: &'a dyn DiagnosticQueryHandler,
     pub(crate) mesh: Option<&'a str>,
 }
 
 impl<'a> Statistics<'a> {
-    pub(crate) fn of(rollout: &'a ActiveRollout, zones: &'a dyn QueryHandler) -> Self {
+    pub(crate) fn of(rollout: &'a ActiveRollout, zones: &'a dyn DiagnosticQueryHandler) -> Self {
         let mesh = Some(rollout.resource.mesh());
         Self { zones, mesh }
     }
 
-    fn ask(self, window: u64, ago: Option<u64>, exact: bool) -> TrafficFuture {
+    fn ask(self, window: u64, ago: Option<u64>, exact: bool) -> ZoneTrafficFuture {
         self.zones.traffic(TrafficQuery {
             mesh: self.mesh.map(str::to_owned),
             window,
@@ -144,7 +150,7 @@ impl<'a> Statistics<'a> {
     }
 
     /// Asks for the calls of the baseline period that ends at `time`.
-    fn before(self, time: Timestamp, now: Timestamp) -> TrafficFuture {
+    fn before(self, time: Timestamp, now: Timestamp) -> ZoneTrafficFuture {
         // Add one second, so that rounding cannot include a later call.
         let ago = seconds(time, now) + 1;
         let window = match RECENT_SECONDS.saturating_sub(ago) {
@@ -214,12 +220,12 @@ impl TrafficSample {
     /// Returns a message if the caller of a wanted edge has not reported a bake time yet, which ended `overdue` seconds ago. Its reports
     /// must reach that end, and cover `least` seconds or a minute.
     pub(crate) fn unreported(&self, overdue: u64, least: u64, is_wanted: impl Fn(&TrafficEdge) -> bool) -> Option<String> {
-        let is_short = |reported: &ReportCoverage| reported.late > overdue || reported.seconds < least.min(RECENT_SECONDS / 2);
+        let is_short = |reported: &TrafficReportCoverage| reported.late > overdue || reported.seconds < least.min(RECENT_SECONDS / 2);
         let short = self
             .reported
             .iter()
             .filter(|(edge, reported)| is_short(reported) && is_wanted(edge));
-        let (TrafficEdge { from, .. }, ReportCoverage { late, .. }) = short.max_by_key(|(_, reported)| reported.late)?;
+        let (TrafficEdge { from, .. }, TrafficReportCoverage { late, .. }) = short.max_by_key(|(_, reported)| reported.late)?;
         Some(format!(
             "a proxy of {from} in {} has not reported the calls of the bake time; its last report came {late} s ago",
             from.zone

@@ -30,7 +30,7 @@ use ursa_questions::in_effect::LaggingProxy;
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, ledger::RECENT_SECONDS};
 
-use crate::{ActiveRollout, TrafficSample, float, refusals::RefusalJudge};
+use crate::{ActiveRollout, TrafficSample, float, refusals::DenialClassifier};
 
 /// Calls have moved to other zones if the share of those zones has risen by this much.
 const MOVED: f64 = 0.05;
@@ -88,7 +88,7 @@ pub struct RolloutScope {
     /// `ursactl lock --strict` cuts off callers without a sidecar on purpose.
     tls: Option<Box<RolloutScope>>,
     /// Finds the calls that a stored denial refuses. They say nothing about the changes.
-    refusals: Option<Arc<RefusalJudge>>,
+    refusals: Option<Arc<DenialClassifier>>,
     mesh: String,
 }
 
@@ -273,7 +273,7 @@ impl RolloutScope {
         Self {
             access: part(RolloutGate::Refused, |kind| ACCESS_KINDS.contains(&kind)),
             tls: part(RolloutGate::Volume, |kind| kind == Kind::MeshTLS),
-            refusals: Some(Arc::new(RefusalJudge::new(catalog))),
+            refusals: Some(Arc::new(DenialClassifier::new(catalog))),
             ..Self::in_wave(rollout, wave, catalog)
         }
     }

@@ -11,7 +11,7 @@ use ursa_model::{
     Timestamp,
     kind::rollout::{RolloutGate, RolloutPhase},
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_state::ResourceCatalog;
 use ursa_traffic::ledger::RECENT_SECONDS;
 
@@ -19,7 +19,7 @@ use crate::{
     ActiveRollout, RolloutScope, RolloutStep, TrafficSample, WaveBaseline, blind_spots,
     effect::{self, Effect, Lag, STAYS_BEHIND},
     float,
-    gates::{GateComparison, GateFailure},
+    gates::{RolloutGateFailure, RolloutGateInput},
     proxies::Proxies,
     sample::{REPORTS_WITHIN, Statistics, seconds},
     upgrade::{Orders, stop_if_undone},
@@ -88,7 +88,7 @@ pub struct RolloutSupervisor {
 struct Check<'a> {
     rollout: &'a ActiveRollout,
     catalog: &'a ResourceCatalog,
-    zones: &'a dyn QueryHandler,
+    zones: &'a dyn DiagnosticQueryHandler,
     now: Timestamp,
     proxies: Proxies,
     /// Empty unless this check needs it.
@@ -122,7 +122,7 @@ impl RolloutSupervisor {
         &mut self,
         rollout: &ActiveRollout,
         catalog: &ResourceCatalog,
-        zones: &dyn QueryHandler,
+        zones: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) -> Option<RolloutStep> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
@@ -320,9 +320,9 @@ impl RolloutSupervisor {
         zones.find(|zone| scope.has_reached(zone) && (is_missing(zone) || is_short(zone)))
     }
 
-    fn findings(&self, scope: &RolloutScope, now: &TrafficSample, gates: &BTreeSet<RolloutGate>) -> Vec<GateFailure> {
+    fn findings(&self, scope: &RolloutScope, now: &TrafficSample, gates: &BTreeSet<RolloutGate>) -> Vec<RolloutGateFailure> {
         let before = &self.baseline;
-        GateComparison { scope, before, now }.findings(gates)
+        RolloutGateInput { scope, before, now }.findings(gates)
     }
 
     /// Removes findings of slow calls if a brief stall caused them. A busy machine may stop a proxy for a second, which is a large part of
@@ -333,11 +333,11 @@ impl RolloutSupervisor {
         &mut self,
         rollout: &ActiveRollout,
         scope: &RolloutScope,
-        findings: &mut Vec<GateFailure>,
-        zones: &dyn QueryHandler,
+        findings: &mut Vec<RolloutGateFailure>,
+        zones: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) {
-        let is_slow = |finding: &GateFailure| finding.gate == RolloutGate::Slow;
+        let is_slow = |finding: &RolloutGateFailure| finding.gate == RolloutGate::Slow;
         if !findings.iter().any(is_slow) {
             self.stall_end = None;
             return;
@@ -348,7 +348,7 @@ impl RolloutSupervisor {
             _ => Statistics::of(rollout, zones).last(since.min(RECENT_SECONDS)).await,
         };
         let (before, now) = (&self.baseline, &later);
-        let later = GateComparison { scope, before, now };
+        let later = RolloutGateInput { scope, before, now };
         let again = later.findings(&[RolloutGate::Slow].into());
         findings.retain(|finding| !is_slow(finding) || !later.is_quick(&finding.group));
         for finding in findings.iter_mut().filter(|finding| is_slow(finding)) {
@@ -357,7 +357,7 @@ impl RolloutSupervisor {
     }
 
     /// Returns the reason for a rollback, once later calls confirm a finding. A bake time below one minute needs no confirmation.
-    async fn confirm(&mut self, check: &Check<'_>, scope: &RolloutScope, findings: &[GateFailure]) -> Option<String> {
+    async fn confirm(&mut self, check: &Check<'_>, scope: &RolloutScope, findings: &[RolloutGateFailure]) -> Option<String> {
         let rules = Confirmation {
             after: pause(check.rollout),
             least_ms: 1,
@@ -366,7 +366,7 @@ impl RolloutSupervisor {
         let (before, statistics) = (&self.baseline, Statistics::of(check.rollout, check.zones));
         let judge = |now: &TrafficSample| {
             let failed = findings.iter().filter(|one| one.blames_rollout && one.gate != RolloutGate::Volume);
-            GateComparison { scope, before, now }.findings(&failed.map(|one| one.gate).collect())
+            RolloutGateInput { scope, before, now }.findings(&failed.map(|one| one.gate).collect())
         };
         let (finding, _) = self.watch.confirm(findings, rules, statistics, check.now, judge).await?;
         Some(finding.text.clone())

@@ -25,7 +25,7 @@ use crate::{
 mod orders;
 
 pub(crate) use orders::{Orders, stop_if_undone};
-pub use orders::{RollbackOrders, UpgradeRollback};
+pub use orders::{UpgradeRollback, UpgradeRollbackSender};
 
 /// The default name of the rollout.
 pub const NAME: &str = "upgrade-proxies";

@@ -8,7 +8,7 @@ use ursa_traffic::ledger::RECENT_SECONDS;
 
 use crate::{
     TrafficSample,
-    gates::GateFailure,
+    gates::RolloutGateFailure,
     sample::{Statistics, seconds},
 };
 
@@ -69,19 +69,19 @@ impl Watch {
     /// Returns the finding that causes a rollback, with the later calls in which `judge` has found it again.
     pub(crate) async fn confirm<'a>(
         &mut self,
-        findings: &'a [GateFailure],
+        findings: &'a [RolloutGateFailure],
         rules: Confirmation,
         statistics: Statistics<'_>,
         now: Timestamp,
-        judge: impl FnOnce(&TrafficSample) -> Vec<GateFailure>,
-    ) -> Option<(&'a GateFailure, TrafficSample)> {
+        judge: impl FnOnce(&TrafficSample) -> Vec<RolloutGateFailure>,
+    ) -> Option<(&'a RolloutGateFailure, TrafficSample)> {
         let Some(first) = findings.iter().find(|finding| finding.blames_rollout) else {
             self.confirm_from = None;
             return None;
         };
         // A drop in the number of calls is the cause only if no other finding explains it.
         let is_certain =
-            |one: &&GateFailure| one.blames_rollout && !one.needs_confirmation && (one.gate != RolloutGate::Volume || *one == first);
+            |one: &&RolloutGateFailure| one.blames_rollout && !one.needs_confirmation && (one.gate != RolloutGate::Volume || *one == first);
         if let Some(finding) = (rules.after == 0).then_some(first).or_else(|| findings.iter().find(is_certain)) {
             return Some((finding, TrafficSample::default()));
         }
@@ -91,7 +91,7 @@ impl Watch {
         }
         let later = statistics.last(seconds(from, now).min(RECENT_SECONDS)).await;
         let again = judge(&later);
-        let is_confirmed = |one: &&GateFailure| {
+        let is_confirmed = |one: &&RolloutGateFailure| {
             let mut again = again.iter().filter(|again| again.blames_rollout && again.gate == one.gate);
             one.blames_rollout && again.any(|again| !rules.needs_same_group || again.group == one.group)
         };

@@ -16,9 +16,9 @@ pub fn now_ms() -> u64 {
 
 /// Clock skew: how far one machine's clock is ahead of another's, in milliseconds. Negative if the first clock is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClockError(i64);
+pub struct ClockSkew(i64);
 
-impl ClockError {
+impl ClockSkew {
     /// Creates a clock error. Returns `None` if the difference is within the tolerance.
     pub fn new(ahead_ms: i64) -> Option<Self> {
         (ahead_ms.unsigned_abs() > TOLERANCE).then_some(Self(ahead_ms))
@@ -38,7 +38,7 @@ impl ClockError {
 }
 
 /// Writes, for example, `40 s behind` or `3 min ahead of`.
-impl fmt::Display for ClockError {
+impl fmt::Display for ClockSkew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let direction = if self.0 < 0 { "behind" } else { "ahead of" };
         // Rounded, so that repeated events have the same text.
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn slow_response_is_not_mistaken_for_clock_skew() {
-        let error = |theirs: u64| ClockError::of_peer(theirs * 1000, 1_000_000, 1_060_000);
+        let error = |theirs: u64| ClockSkew::of_peer(theirs * 1000, 1_000_000, 1_060_000);
         for (theirs, text) in [(990, ""), (1030, ""), (1070, ""), (959, "40 s behind"), (1240, "3 min ahead of")] {
             assert_eq!(error(theirs).map(|error| error.to_string()).unwrap_or_default(), text);
         }

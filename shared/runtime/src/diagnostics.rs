@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 use crate::stages::{PropagationLog, PropagationLogEntry};
 
 /// The process's metrics; components register at start, `/metrics` reads.
-pub type SharedRegistry = Arc<Mutex<Registry>>;
+pub type SharedMetricsRegistry = Arc<Mutex<Registry>>;
 
 /// Creates a registry without a prefix, so that metrics that Kuma also has keep the names that its dashboards use.
-pub fn new_registry() -> SharedRegistry {
+pub fn new_registry() -> SharedMetricsRegistry {
     Arc::new(Mutex::new(Registry::default()))
 }
 
 /// Creates the registry of a control plane. Every series gets the label `zone`, which Kuma's dashboards need. Pass `None` for the global control
 /// plane.
-pub fn new_registry_of(zone: Option<&str>) -> SharedRegistry {
+pub fn new_registry_of(zone: Option<&str>) -> SharedMetricsRegistry {
     let zone = zone.unwrap_or("Global").to_owned();
     Arc::new(Mutex::new(Registry::with_labels([("zone".into(), zone.into())].into_iter())))
 }
@@ -131,12 +131,12 @@ impl Drop for ReadinessGuard {
 #[derive(Clone)]
 struct Parts {
     readiness: Readiness,
-    registry: SharedRegistry,
+    registry: SharedMetricsRegistry,
     stages: PropagationLog,
 }
 
 /// Routes of the diagnostics port. They are served in plaintext. They show no secrets, but should not be publicly reachable.
-pub fn router(readiness: Readiness, registry: SharedRegistry, stages: PropagationLog) -> Router {
+pub fn router(readiness: Readiness, registry: SharedMetricsRegistry, stages: PropagationLog) -> Router {
     Router::new()
         .route("/ready", get(ready))
         .route("/healthy", get(|| async { "healthy\n" }))
@@ -206,7 +206,7 @@ mod tests {
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    fn parts() -> (Router, Readiness, SharedRegistry, PropagationLog) {
+    fn parts() -> (Router, Readiness, SharedMetricsRegistry, PropagationLog) {
         let (readiness, registry, stages) = (Readiness::new(), new_registry(), PropagationLog::new(10));
         (
             router(readiness.clone(), registry.clone(), stages.clone()),

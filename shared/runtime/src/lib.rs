@@ -6,13 +6,13 @@
 //! A typical program uses the crate like this:
 //! ```no_run
 //! # use std::time::Duration;
-//! # use ursa_runtime::tasks::{OnExit, TaskGroup};
+//! # use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 //! # async fn a_service(_: ursa_runtime::CancellationToken) {}
 //! # async fn program() {
 //! ursa_runtime::tls::install_provider();
 //! ursa_runtime::telemetry::init(&Default::default());
 //! let tasks = TaskGroup::new();
-//! tasks.spawn("a-service", OnExit::Shutdown, a_service);
+//! tasks.spawn("a-service", TaskExitPolicy::Shutdown, a_service);
 //! tasks.run(Duration::from_secs(10)).await.exit();
 //! # }
 //! ```
@@ -51,8 +51,8 @@ pub mod web;
 
 pub use backoff::Backoff;
 pub use config::RedactedValue;
-pub use diagnostics::{Readiness, ReadinessGuard, SharedRegistry};
+pub use diagnostics::{Readiness, ReadinessGuard, SharedMetricsRegistry};
 pub use stages::{PropagationLog, PropagationLogEntry};
-pub use tasks::{ExitStatus, OnExit, StopReason, TaskGroup};
+pub use tasks::{ExitStatus, ProcessStopReason, TaskExitPolicy, TaskGroup};
 /// The cancellation token that every task gets. It is cancelled when the task should end.
 pub use tokio_util::sync::CancellationToken;

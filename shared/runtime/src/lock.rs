@@ -22,24 +22,24 @@ pub enum Error {
 
 /// Holds a data folder until dropped.
 #[derive(Debug)]
-pub struct DataLock {
+pub struct DataFolderLock {
     file: File,
 }
 
 /// A process that gets this descriptor shares the lock: see flock(2).
-impl AsFd for DataLock {
+impl AsFd for DataFolderLock {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }
 }
 
-impl From<OwnedFd> for DataLock {
+impl From<OwnedFd> for DataFolderLock {
     fn from(descriptor: OwnedFd) -> Self {
         Self { file: descriptor.into() }
     }
 }
 
-impl DataLock {
+impl DataFolderLock {
     /// Locks the folder. Creates it with mode 0700 if it is missing.
     ///
     /// # Errors
@@ -85,21 +85,21 @@ mod tests {
     fn second_folder_lock_fails_and_names_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("made/on/demand");
-        let lock = DataLock::acquire(&dir).unwrap();
-        let refused = DataLock::acquire(&dir).unwrap_err();
+        let lock = DataFolderLock::acquire(&dir).unwrap();
+        let refused = DataFolderLock::acquire(&dir).unwrap_err();
         assert!(
             refused.to_string().ends_with(&format!("by process {}", std::process::id())),
             "{refused}"
         );
         drop(lock);
-        DataLock::acquire(&dir).unwrap();
+        DataFolderLock::acquire(&dir).unwrap();
     }
 
     #[test]
     fn file_left_behind_does_not_lock() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "123456789 and more").unwrap();
-        let _lock = DataLock::acquire(dir.path()).unwrap();
+        let _lock = DataFolderLock::acquire(dir.path()).unwrap();
         assert_eq!(
             std::fs::read_to_string(dir.path().join(FILE)).unwrap(),
             format!("{}\n", std::process::id())

@@ -27,7 +27,7 @@ use tracing::{debug, warn};
 
 use crate::backoff::Backoff;
 use crate::lease::within;
-use crate::tasks::{OnExit, TaskGroup};
+use crate::tasks::{TaskExitPolicy, TaskGroup};
 
 mod connection;
 mod leftover;
@@ -291,7 +291,7 @@ async fn serve(
             server: server.clone(),
             _slot: slot,
         };
-        tasks.spawn("connection", OnExit::Contain, |_| connection.run());
+        tasks.spawn("connection", TaskExitPolicy::Contain, |_| connection.run());
     }
     drop(listener);
     server.draining.cancel();

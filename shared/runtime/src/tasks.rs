@@ -37,7 +37,7 @@ const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 
 /// What happens to the process when a task ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnExit {
+pub enum TaskExitPolicy {
     /// The process cannot work without this task. If the task returns, fails or panics, the process shuts down.
     Shutdown,
     /// The task may end at any time. A panic still stops the process, because shared state may be half changed.
@@ -49,20 +49,20 @@ pub enum OnExit {
 
 /// Why the process stops. The first reason wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StopReason {
+pub enum ProcessStopReason {
     /// The process received SIGTERM or SIGINT. Contains the signal's name.
     Signal(&'static str),
     /// [`TaskGroup::shutdown`] was called, or the root token was cancelled.
     Requested,
-    /// A task with [`OnExit::Shutdown`] ended.
+    /// A task with [`TaskExitPolicy::Shutdown`] ended.
     Ended { task: String },
-    /// A task with [`OnExit::Shutdown`] failed.
+    /// A task with [`TaskExitPolicy::Shutdown`] failed.
     Failed { task: String, error: String },
     /// A task panicked.
     Panicked { task: String, message: String },
 }
 
-impl fmt::Display for StopReason {
+impl fmt::Display for ProcessStopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Signal(name) => write!(f, "{name} received"),
@@ -78,7 +78,7 @@ impl fmt::Display for StopReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExitStatus {
     /// Why the process stopped.
-    pub reason: StopReason,
+    pub reason: ProcessStopReason,
     /// Sorted names of the tasks that were still running at the end of the grace period.
     pub still_running: Vec<String>,
     /// A second signal cut the grace period short.
@@ -89,9 +89,9 @@ impl ExitStatus {
     /// Returns the exit code: 0 after a clean shutdown, 1 if a task ended, failed or panicked, and 2 if tasks outlasted the grace period.
     pub fn code(&self) -> i32 {
         match self.reason {
-            StopReason::Signal(_) | StopReason::Requested if self.still_running.is_empty() => EXIT_OK,
-            StopReason::Signal(_) | StopReason::Requested => EXIT_UNCLEAN,
-            StopReason::Ended { .. } | StopReason::Failed { .. } | StopReason::Panicked { .. } => EXIT_FAILED,
+            ProcessStopReason::Signal(_) | ProcessStopReason::Requested if self.still_running.is_empty() => EXIT_OK,
+            ProcessStopReason::Signal(_) | ProcessStopReason::Requested => EXIT_UNCLEAN,
+            ProcessStopReason::Ended { .. } | ProcessStopReason::Failed { .. } | ProcessStopReason::Panicked { .. } => EXIT_FAILED,
         }
     }
 
@@ -103,7 +103,7 @@ impl ExitStatus {
 
 /// State shared by all task groups (`Scope`s) of one process.
 struct Root {
-    stop: Mutex<Option<StopReason>>,
+    stop: Mutex<Option<ProcessStopReason>>,
     /// Cancelled when the process should stop. The token of every scope is derived from this one.
     cancel: CancellationToken,
     panics: Counter,
@@ -169,7 +169,7 @@ impl TaskGroup {
     }
 
     /// Runs `f`'s future as a task. It gets a token that is cancelled when it should end. Must be called inside a tokio runtime.
-    pub fn spawn<F, Fut>(&self, name: impl Into<Cow<'static, str>>, on_exit: OnExit, f: F)
+    pub fn spawn<F, Fut>(&self, name: impl Into<Cow<'static, str>>, on_exit: TaskExitPolicy, f: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
         Fut: Future<Output = ()> + Send + 'static,
@@ -179,7 +179,7 @@ impl TaskGroup {
     }
 
     /// Like [`TaskGroup::spawn`], for a task that can fail. An error is logged with its causes. After the cancellation it is logged only at DEBUG level.
-    pub fn spawn_fallible<F, Fut, E>(&self, name: impl Into<Cow<'static, str>>, on_exit: OnExit, f: F)
+    pub fn spawn_fallible<F, Fut, E>(&self, name: impl Into<Cow<'static, str>>, on_exit: TaskExitPolicy, f: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
@@ -197,7 +197,7 @@ impl TaskGroup {
     ///
     /// # Errors
     /// The operating system refuses another thread.
-    pub fn spawn_thread<F>(&self, name: impl Into<Cow<'static, str>>, on_exit: OnExit, f: F) -> std::io::Result<()>
+    pub fn spawn_thread<F>(&self, name: impl Into<Cow<'static, str>>, on_exit: TaskExitPolicy, f: F) -> std::io::Result<()>
     where
         F: FnOnce(CancellationToken) + Send + 'static,
     {
@@ -237,12 +237,12 @@ impl TaskGroup {
     }
 
     /// Why the process is stopping, or `None` while it runs.
-    pub fn stop_reason(&self) -> Option<StopReason> {
+    pub fn stop_reason(&self) -> Option<ProcessStopReason> {
         self.root.stop.lock().clone()
     }
 
     /// Stops the process for `reason`; a later reason is ignored.
-    pub fn stop(&self, reason: StopReason) {
+    pub fn stop(&self, reason: ProcessStopReason) {
         self.root.stop.lock().get_or_insert(reason);
         self.root.cancel.cancel();
     }
@@ -253,7 +253,7 @@ impl TaskGroup {
         error!(task = name, panic = message, "panicked");
     }
 
-    /// Runs until SIGTERM or SIGINT arrives, or until a task with [`OnExit::Shutdown`] ends. Then cancels all tasks and waits at most
+    /// Runs until SIGTERM or SIGINT arrives, or until a task with [`TaskExitPolicy::Shutdown`] ends. Then cancels all tasks and waits at most
     /// `grace` for them. A second signal ends the wait at once. The caller then does its final cleanup and calls [`ExitStatus::exit`].
     pub fn run(self, grace: Duration) -> BoxFuture<'static, ExitStatus> {
         Box::pin(async move { self.run_with(grace, Signals::new()).await })
@@ -263,9 +263,9 @@ impl TaskGroup {
         tokio::select! {
             biased;
             () = self.root.cancel.cancelled() => {}
-            name = signals.next() => self.stop(StopReason::Signal(name)),
+            name = signals.next() => self.stop(ProcessStopReason::Signal(name)),
         }
-        let reason = self.stop_reason().unwrap_or(StopReason::Requested);
+        let reason = self.stop_reason().unwrap_or(ProcessStopReason::Requested);
         info!(%reason, "stopping");
         let forced = tokio::select! {
             biased;
@@ -314,7 +314,7 @@ impl TaskGroup {
     }
 
     /// Starts a task. The future is boxed so that tokio's code for a task is compiled once, and not for every type of future.
-    fn start(&self, name: Cow<'static, str>, on_exit: OnExit, future: BoxFuture<'static, Ended>) {
+    fn start(&self, name: Cow<'static, str>, on_exit: TaskExitPolicy, future: BoxFuture<'static, Ended>) {
         let registration = self.register_task(name);
         let owner = self.clone();
         let span = tracing::debug_span!("task", name = %registration.name);
@@ -328,28 +328,28 @@ impl TaskGroup {
         tokio::spawn(run.instrument(span));
     }
 
-    fn on_end(&self, name: &str, on_exit: OnExit, ended: Ended) {
+    fn on_end(&self, name: &str, on_exit: TaskExitPolicy, ended: Ended) {
         let expected = self.scope.cancel.is_cancelled();
         let task = || name.to_owned();
         match (ended, on_exit) {
-            (Ended::Panicked(message), OnExit::Contain) => self.count_panic(name, &message),
-            (Ended::Panicked(message), OnExit::Shutdown | OnExit::Ignore) => {
+            (Ended::Panicked(message), TaskExitPolicy::Contain) => self.count_panic(name, &message),
+            (Ended::Panicked(message), TaskExitPolicy::Shutdown | TaskExitPolicy::Ignore) => {
                 self.count_panic(name, &message);
-                self.stop(StopReason::Panicked { task: task(), message });
+                self.stop(ProcessStopReason::Panicked { task: task(), message });
             }
             (Ended::Failed(error), _) if expected => {
                 debug!(task = name, error, "failed while stopping")
             }
-            (Ended::Failed(error), OnExit::Shutdown) => {
+            (Ended::Failed(error), TaskExitPolicy::Shutdown) => {
                 error!(task = name, error, "failed");
-                self.stop(StopReason::Failed { task: task(), error });
+                self.stop(ProcessStopReason::Failed { task: task(), error });
             }
-            (Ended::Failed(error), OnExit::Ignore | OnExit::Contain) => {
+            (Ended::Failed(error), TaskExitPolicy::Ignore | TaskExitPolicy::Contain) => {
                 warn!(task = name, error, "failed")
             }
-            (Ended::Plain, OnExit::Shutdown) if !expected => {
+            (Ended::Plain, TaskExitPolicy::Shutdown) if !expected => {
                 error!(task = name, "ended unexpectedly");
-                self.stop(StopReason::Ended { task: task() });
+                self.stop(ProcessStopReason::Ended { task: task() });
             }
             (Ended::Plain, _) => {}
         }

@@ -20,7 +20,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 use time::OffsetDateTime;
 
 use crate::error::ErrorChain;
-use crate::tasks::{OnExit, TaskGroup};
+use crate::tasks::{TaskExitPolicy, TaskGroup};
 
 mod files;
 mod pem;
@@ -208,7 +208,7 @@ impl ServerTls {
     /// Starts a task that checks once a minute whether the certificate must be renewed or was replaced on disk, and loads the new one.
     pub fn keep_fresh(&self, tasks: &TaskGroup) {
         let tls = self.clone();
-        tasks.spawn("tls-renewal", OnExit::Shutdown, |cancel| async move {
+        tasks.spawn("tls-renewal", TaskExitPolicy::Shutdown, |cancel| async move {
             let mut ticker = crate::heartbeat::every(CHECK_PERIOD, &cancel);
             while ticker.tick().await {
                 let tls = tls.clone();

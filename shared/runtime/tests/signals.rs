@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, raise};
-use ursa_runtime::{OnExit, StopReason, TaskGroup};
+use ursa_runtime::{ProcessStopReason, TaskExitPolicy, TaskGroup};
 
 #[tokio::test]
 async fn first_signal_shuts_down_gracefully_and_second_at_once() {
     let tasks = TaskGroup::new();
-    tasks.spawn("stuck", OnExit::Ignore, |_| std::future::pending());
+    tasks.spawn("stuck", TaskExitPolicy::Ignore, |_| std::future::pending());
     let cancel = tasks.cancel_token();
     let run = tokio::spawn(tasks.run(Duration::from_secs(600)));
     // The handlers are installed when `run` is first polled; a signal before that would end the test.
@@ -18,7 +18,7 @@ async fn first_signal_shuts_down_gracefully_and_second_at_once() {
     cancel.cancelled().await;
     raise(Signal::SIGTERM).unwrap();
     let status = run.await.unwrap();
-    assert_eq!(status.reason, StopReason::Signal("SIGINT"));
+    assert_eq!(status.reason, ProcessStopReason::Signal("SIGINT"));
     assert_eq!(
         (status.forced, status.still_running.clone(), status.code()),
         (true, vec!["stuck".to_owned()], 2)

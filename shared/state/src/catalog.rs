@@ -8,7 +8,7 @@ use ursa_model::{
     kind::{ALL, StorageTier},
 };
 
-use crate::{observed::ObservedView, view::StoreView};
+use crate::{observed::ObservedStateView, view::StoreView};
 
 /// The role of this control plane: global or zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl ControlPlaneRole {
 pub struct ResourceCatalog {
     pub role: ControlPlaneRole,
     pub durable: StoreView,
-    pub observed: ObservedView,
+    pub observed: ObservedStateView,
 }
 
 impl ResourceCatalog {

@@ -31,13 +31,13 @@ macro_rules! id128 {
         }
 
         impl FromStr for $name {
-            type Err = InvalidId;
+            type Err = ParseHexIdError;
 
-            fn from_str(s: &str) -> Result<Self, InvalidId> {
+            fn from_str(s: &str) -> Result<Self, ParseHexIdError> {
                 if s.len() != 32 || !s.bytes().all(|c| c.is_ascii_hexdigit()) {
-                    return Err(InvalidId($what));
+                    return Err(ParseHexIdError($what));
                 }
-                u128::from_str_radix(s, 16).map(Self).map_err(|_| InvalidId($what))
+                u128::from_str_radix(s, 16).map(Self).map_err(|_| ParseHexIdError($what))
             }
         }
 
@@ -58,7 +58,7 @@ macro_rules! id128 {
 /// The error for a text that is not an id of 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a {0} id (32 hexadecimal digits)")]
-pub struct InvalidId(&'static str);
+pub struct ParseHexIdError(&'static str);
 
 id128! {
     /// Identifies a store's sequence of revisions (its history). A store gets a new ID when it is restored from a backup or recovered, so
@@ -198,7 +198,7 @@ pub enum WritePrecondition {
 /// Why an op was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum OpError {
+pub enum WriteOpError {
     #[error("{0} already exists")]
     Exists(ResourceKey),
     #[error("{0} does not exist")]
@@ -214,14 +214,14 @@ pub enum OpError {
 /// The result of one op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OpResult {
+pub enum WriteOpResult {
     Created,
     Updated,
     /// The content was the same, or the resource to delete did not exist; nothing was recorded.
     Unchanged,
     /// The number of deleted resources, including the one that the op names.
     Deleted(usize),
-    Refused(OpError),
+    Refused(WriteOpError),
 }
 
 /// The outcome of a command. It is the same on all replicas, and for every retry with the same request id.
@@ -230,10 +230,10 @@ pub struct ApplyOutcome {
     /// The store's revision after the changeset. It is unchanged if the changeset changed nothing.
     pub revision: Revision,
     /// The result of each op, in the order of the ops.
-    pub results: Vec<OpResult>,
+    pub results: Vec<WriteOpResult>,
     /// Set if the whole changeset was rejected and nothing changed: the index of the refused op, and the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rejected: Option<(usize, OpError)>,
+    pub rejected: Option<(usize, WriteOpError)>,
 }
 
 /// The change of one resource: its key, and its values before and after.

@@ -41,14 +41,14 @@ pub mod weight;
 pub use basis::CommitCondition;
 pub use catalog::{ControlPlaneRole, ResourceCatalog};
 pub use change::{
-    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, OpError, OpResult, PutOp, RequestId, ResourceChange, Revision,
-    RevisionChanges, StoreCommand, WriteOp, WritePrecondition, pieces,
+    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, PutOp, RequestId, ResourceChange, Revision, RevisionChanges,
+    StoreCommand, WriteOp, WriteOpError, WriteOpResult, WritePrecondition, pieces,
 };
-pub use history::{HistorySize, MAX_BYTES, MAX_REVISIONS, RECENT_REVISIONS};
-pub use observed::{ObservedTier, ObservedView, ObservedWriteAuthority};
-pub use origin::{HistoryOrigin, OriginKind};
+pub use history::{MAX_BYTES, MAX_REVISIONS, RECENT_REVISIONS, RetainedHistorySize};
+pub use observed::{ObservedStateStore, ObservedStateView, ObservedWriteAuthority};
+pub use origin::{HistoryOrigin, HistoryOriginKind};
 pub use past::{ChangeOperation, HistoryReadError, HistoryReader, HistoryRetention, KeyFilter, LogEntry};
-pub use recovery::{REVISION_GAP, RecoveryOrigin};
+pub use recovery::{NewHistoryParams, REVISION_GAP};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};
 pub use snapshot::SnapshotError;
 pub use state::StoreState;

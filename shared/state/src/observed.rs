@@ -27,9 +27,9 @@ mod follower;
 mod offline;
 mod subscriptions;
 
-pub use copy::{FencingToken, MergeOutcome, ReplicaHolder, ReplicaMeta, ReplicaPosition, ReplicaUpdate};
+pub use copy::{FencingToken, MergeOutcome, ObservedReplicaOwner, ReplicaMeta, ReplicaPosition, ReplicaUpdate};
 pub use follower::ReplicationCursor;
-pub use offline::{OBSERVED_AS_OF, ReaderViews};
+pub use offline::{OBSERVED_AS_OF, OfflineAwareViewBuilder};
 pub use subscriptions::{SubscriptionTimes, subscriptions};
 
 /// Maximum number of write batches for which the journal remembers the changed keys. A peer node that is further behind gets a zone's full
@@ -37,7 +37,7 @@ pub use subscriptions::{SubscriptionTimes, subscriptions};
 const MAX_JOURNAL: usize = 1_024;
 /// Maximum number of keys in the journal.
 const MAX_JOURNAL_KEYS: usize = 65_536;
-/// Number of changes that [`ObservedView::changed_keys`] reaches back.
+/// Number of changes that [`ObservedStateView::changed_keys`] reaches back.
 const MAX_RECENT: u64 = 1_024;
 
 /// The name of a zone, as it appears in the owner of a resource.
@@ -45,7 +45,7 @@ pub(crate) type Zone = Arc<str>;
 
 /// An immutable view of the observed tier.
 #[derive(Clone, Debug, Default)]
-pub struct ObservedView {
+pub struct ObservedStateView {
     objects: RedBlackTreeMapSync<ResourceKey, Arc<Resource>>,
     /// Number of batches applied so far. A resource's `mod_revision` is the number of the batch that changed it.
     sequence: u64,
@@ -63,7 +63,7 @@ pub struct ObservedView {
     next_change: u64,
 }
 
-impl ObservedView {
+impl ObservedStateView {
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
@@ -123,7 +123,7 @@ impl ObservedView {
     }
 
     /// Returns the keys that were written or deleted since `older`, an earlier view of the same tier, or `None` if that view is too old.
-    /// It does not report the marks that [`ReaderViews`] adds.
+    /// It does not report the marks that [`OfflineAwareViewBuilder`] adds.
     pub fn changed_keys(&self, older: &Self) -> Option<impl Iterator<Item = &ResourceKey> + use<'_>> {
         let first = older.next_change;
         (self.next_change.checked_sub(first)? <= MAX_RECENT).then(|| self.recent.range(first..).map(|(_, key)| key))
@@ -145,10 +145,10 @@ impl ObservedView {
     }
 
     /// Applies one observation. Returns whether it changed anything.
-    fn take(&mut self, at: Timestamp, observation: ObservedChange) -> bool {
+    fn take(&mut self, at: Timestamp, observation: ObservedStateChange) -> bool {
         match observation {
-            ObservedChange::Delete(key) => self.set(key, None),
-            ObservedChange::Put {
+            ObservedStateChange::Delete(key) => self.set(key, None),
+            ObservedStateChange::Put {
                 key,
                 labels,
                 spec,
@@ -190,7 +190,7 @@ impl ObservedView {
 
 /// One change of the observed tier.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ObservedChange {
+pub enum ObservedStateChange {
     Put {
         key: ResourceKey,
         labels: Labels,
@@ -201,8 +201,8 @@ pub enum ObservedChange {
     Delete(ResourceKey),
 }
 
-/// Decides whether this node may write a zone's in-memory (observed) resources. It is called while `ObservedTier` is locked, so it must be
-/// quick, do no I/O, and not call `ObservedTier`.
+/// Decides whether this node may write a zone's in-memory (observed) resources. It is called while `ObservedStateStore` is locked, so it must be
+/// quick, do no I/O, and not call `ObservedStateStore`.
 pub trait ObservedWriteAuthority: Send + Sync + 'static {
     /// Returns the epoch in which this node most recently took over the sync stream of `zone`. Returns `None` if this node has not taken
     /// over the zone, or knows that another node took it over later.
@@ -217,30 +217,30 @@ struct Node {
 
 /// A handle to the observed tier. Clones read and change the same data.
 #[derive(Clone)]
-pub struct ObservedTier {
-    newest: Arc<watch::Sender<ObservedView>>,
+pub struct ObservedStateStore {
+    newest: Arc<watch::Sender<ObservedStateView>>,
     /// The identity of this node in its group. `None` for a single node, which accepts every write.
     node: Option<Arc<Node>>,
 }
 
-impl fmt::Debug for ObservedTier {
+impl fmt::Debug for ObservedStateStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ObservedTier")
+        f.debug_struct("ObservedStateStore")
             .field("sequence", &self.newest.borrow().sequence)
             .finish_non_exhaustive()
     }
 }
 
-impl Default for ObservedTier {
+impl Default for ObservedStateStore {
     fn default() -> Self {
         Self {
-            newest: Arc::new(watch::Sender::new(ObservedView::default())),
+            newest: Arc::new(watch::Sender::new(ObservedStateView::default())),
             node: None,
         }
     }
 }
 
-impl ObservedTier {
+impl ObservedStateStore {
     /// Creates the tier for node `id` of a group that may have several nodes.
     pub fn of_node(id: u64, authority: Arc<dyn ObservedWriteAuthority>) -> Self {
         Self {
@@ -249,23 +249,23 @@ impl ObservedTier {
         }
     }
 
-    pub fn view(&self) -> ObservedView {
+    pub fn view(&self) -> ObservedStateView {
         self.newest.borrow().clone()
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<ObservedView> {
+    pub fn subscribe(&self) -> watch::Receiver<ObservedStateView> {
         self.newest.subscribe()
     }
 
     /// Applies a batch atomically. Observations that change nothing wake no subscriber. With several nodes, observations of a zone that another node
     /// serves are dropped.
-    pub fn apply(&self, at: Timestamp, batch: impl IntoIterator<Item = ObservedChange>) {
+    pub fn apply(&self, at: Timestamp, batch: impl IntoIterator<Item = ObservedStateChange>) {
         self.update(at, |_| batch);
     }
 
-    /// Like [`ObservedTier::apply`], but computes the batch from the newest view while the lock is held. Use it for read-modify-write. The
+    /// Like [`ObservedStateStore::apply`], but computes the batch from the newest view while the lock is held. Use it for read-modify-write. The
     /// closure must not call back into this tier.
-    pub fn update<B: IntoIterator<Item = ObservedChange>>(&self, at: Timestamp, batch: impl FnOnce(&ObservedView) -> B) {
+    pub fn update<B: IntoIterator<Item = ObservedStateChange>>(&self, at: Timestamp, batch: impl FnOnce(&ObservedStateView) -> B) {
         self.newest.send_if_modified(|view| {
             let batch = batch(view);
             match &self.node {
@@ -299,7 +299,7 @@ impl ObservedTier {
 }
 
 /// Applies a batch on a single node, which accepts every observation.
-fn write(view: &mut ObservedView, at: Timestamp, batch: impl IntoIterator<Item = ObservedChange>) -> bool {
+fn write(view: &mut ObservedStateView, at: Timestamp, batch: impl IntoIterator<Item = ObservedStateChange>) -> bool {
     let mut changed = false;
     for observation in batch {
         changed |= view.take(at, observation);

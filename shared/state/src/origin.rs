@@ -8,14 +8,15 @@ use crate::change::{HistoryId, Revision};
 /// The operation that started a new history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum OriginKind {
+#[schemars(rename = "OriginKind")]
+pub enum HistoryOriginKind {
     /// A restore from a backup.
     Restore,
     /// A recovery from the data of one node, after the majority was lost.
     Recover,
 }
 
-impl OriginKind {
+impl HistoryOriginKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Restore => "restore",
@@ -28,7 +29,7 @@ impl OriginKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryOrigin {
-    pub by: OriginKind,
+    pub by: HistoryOriginKind,
     /// The ID of the history before the restore or recovery. The field `revision` is the last revision that was carried over from it.
     #[schemars(with = "String")]
     pub history: HistoryId,

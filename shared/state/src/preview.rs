@@ -3,7 +3,7 @@
 use ursa_model::Timestamp;
 
 use crate::{
-    change::{Changeset, OpError, RequestId, ResourceChange, StoreCommand, WriteOp},
+    change::{Changeset, RequestId, ResourceChange, StoreCommand, WriteOp, WriteOpError},
     state::StoreState,
     view::StoreView,
 };
@@ -13,7 +13,7 @@ impl StoreView {
     ///
     /// # Errors
     /// The index of an op that would be refused, and the reason.
-    pub fn preview(&self, ops: Vec<WriteOp>) -> Result<(StoreView, Vec<ResourceChange>), (usize, OpError)> {
+    pub fn preview(&self, ops: Vec<WriteOp>) -> Result<(StoreView, Vec<ResourceChange>), (usize, WriteOpError)> {
         let mut state = StoreState {
             view: self.clone(),
             revision_base: self.revision,
@@ -68,6 +68,6 @@ mod tests {
         };
         let (without, changes) = with_both.preview(vec![delete.clone()]).unwrap();
         assert!(without.is_empty() && changes.len() == 2, "what it owns goes too: {changes:?}");
-        assert_eq!(empty.preview(vec![delete]).unwrap_err(), (0, OpError::Missing(mesh)));
+        assert_eq!(empty.preview(vec![delete]).unwrap_err(), (0, WriteOpError::Missing(mesh)));
     }
 }

@@ -18,7 +18,7 @@ use crate::{PutOp, StoreView, WritePrecondition};
 
 /// The rules for one kind of record.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordRules {
+pub struct InternalRecordRules {
     /// The name of the Config. If it ends with `-`, it is the prefix of several names.
     pub name: &'static str,
     /// Whether the global control plane sends the record to zones.
@@ -37,14 +37,14 @@ macro_rules! records {
     ($($kind:ident $name:literal $synced:literal $in_history:literal $restored:literal $effect:literal $way_out:literal;)*) => {
         /// A kind of internal record.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum RecordKind { $($kind,)* }
+        pub enum InternalRecordKind { $($kind,)* }
 
-        impl RecordKind {
+        impl InternalRecordKind {
             const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            pub const fn rules(self) -> RecordRules {
+            pub const fn rules(self) -> InternalRecordRules {
                 match self {
-                    $(Self::$kind => RecordRules {
+                    $(Self::$kind => InternalRecordRules {
                         name: $name, synced: $synced, in_history: $in_history, restored: $restored, effect: $effect, way_out: $way_out,
                     },)*
                 }
@@ -86,7 +86,7 @@ records! {
         "end all old tokens with `ursactl token rotate-key`. The record stays until its token has expired and another is issued";
 }
 
-impl RecordKind {
+impl InternalRecordKind {
     /// Returns the kind of record that is stored under a key, or `None` for any other resource.
     pub fn of(key: &ResourceKey) -> Option<Self> {
         Self::ALL
@@ -126,7 +126,7 @@ impl RecordKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("The stored record {name} cannot be read, so {}", .kind.rules().effect)]
 pub struct UnreadableRecord {
-    pub kind: RecordKind,
+    pub kind: InternalRecordKind,
     pub name: String,
 }
 
@@ -147,7 +147,7 @@ impl UnreadableRecord {
 
 /// The content of a record, which is stored as JSON.
 pub trait StoredRecord: DeserializeOwned {
-    const KIND: RecordKind;
+    const KIND: InternalRecordKind;
 
     /// Parses a Config that holds a record of this kind.
     fn parse(config: &Resource) -> Result<Self, UnreadableRecord> {
@@ -179,7 +179,7 @@ pub trait StoredRecord: DeserializeOwned {
 }
 
 impl StoredRecord for TrafficShift {
-    const KIND: RecordKind = RecordKind::Drain;
+    const KIND: InternalRecordKind = InternalRecordKind::Drain;
 }
 
 /// Returns the key of a record, or `None` if the name is invalid.
@@ -207,12 +207,15 @@ pub fn put(site: WritingControlPlane<'_>, name: &str, text: &str) -> Option<PutO
 /// Returns the zone whose drain a resource stores, or `None` for any other resource.
 pub fn drained_zone(resource: &Resource) -> Option<&str> {
     let is_of_global = resource.kind() == Kind::Config && resource.origin() == Some(ResourceOrigin::Global);
-    resource.name().strip_prefix(RecordKind::Drain.name()).filter(|_| is_of_global)
+    resource
+        .name()
+        .strip_prefix(InternalRecordKind::Drain.name())
+        .filter(|_| is_of_global)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{RecordKind::*, *};
+    use super::{InternalRecordKind::*, *};
     use crate::WriteOp;
 
     #[test]
@@ -232,11 +235,11 @@ mod tests {
         ];
         let kinds = names.map(|(name, stored)| {
             assert_eq!(name, stored);
-            RecordKind::of(&key(stored).unwrap()).unwrap()
+            InternalRecordKind::of(&key(stored).unwrap()).unwrap()
         });
-        assert_eq!(kinds, RecordKind::ALL);
+        assert_eq!(kinds, InternalRecordKind::ALL);
         for other in [key("ursa-members-2"), ResourceKey::mesh_itself("ursa-members").ok()] {
-            assert_eq!(RecordKind::of(&other.unwrap()), None);
+            assert_eq!(InternalRecordKind::of(&other.unwrap()), None);
         }
     }
 

@@ -9,7 +9,7 @@ use ursa_model::{ResourceKey, Timestamp};
 
 use crate::{
     change::{Changeset, HistoryId, ResourceChange},
-    origin::{HistoryOrigin, OriginKind},
+    origin::{HistoryOrigin, HistoryOriginKind},
     state::StoreState,
 };
 
@@ -19,8 +19,8 @@ pub const REVISION_GAP: u64 = 1_000_000_000;
 
 /// Parameters of [`StoreState::with_new_history`].
 #[derive(Clone, Debug)]
-pub struct RecoveryOrigin {
-    pub by: OriginKind,
+pub struct NewHistoryParams {
+    pub by: HistoryOriginKind,
     /// The ID of the new history, which the restore or recovery starts.
     pub history: HistoryId,
     /// The log index at which the new history starts. It is larger than any index that the state has applied.
@@ -36,7 +36,7 @@ impl StoreState {
     /// Returns a state that has the same resources but a new history. The first revision of that history records the restore or recovery.
     /// Request results are kept, so a retry of an already applied request still gets its first result.
     #[must_use]
-    pub fn with_new_history(&self, anew: &RecoveryOrigin) -> Self {
+    pub fn with_new_history(&self, anew: &NewHistoryParams) -> Self {
         let mut next = self.clone();
         let old = self.view.at_global();
         next.applied_index = next.applied_index.max(anew.index);
@@ -105,9 +105,9 @@ mod tests {
         state
     }
 
-    fn anew(index: u64) -> RecoveryOrigin {
-        RecoveryOrigin {
-            by: OriginKind::Restore,
+    fn anew(index: u64) -> NewHistoryParams {
+        NewHistoryParams {
+            by: HistoryOriginKind::Restore,
             history: HistoryId(8),
             index,
             gap: REVISION_GAP,

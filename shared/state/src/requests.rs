@@ -9,7 +9,7 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use serde::{Serialize, Serializer};
 use ursa_model::Timestamp;
 
-use crate::change::{ApplyOutcome, OpResult, RequestId, Revision};
+use crate::change::{ApplyOutcome, RequestId, Revision, WriteOpResult};
 
 /// Minimum time for which a result is kept, in milliseconds, measured by the timestamps of log entries. A proposal is retried for up to 10
 /// s, and its caller may then retry again with the same id.
@@ -52,16 +52,16 @@ pub(crate) enum Answer {
 impl Answer {
     fn of(applied: &ApplyOutcome) -> Self {
         match (&applied.results[..], &applied.rejected) {
-            ([OpResult::Created], None) => Self::Created(applied.revision),
-            ([OpResult::Updated], None) => Self::Updated(applied.revision),
+            ([WriteOpResult::Created], None) => Self::Created(applied.revision),
+            ([WriteOpResult::Updated], None) => Self::Updated(applied.revision),
             _ => Self::Other(Arc::new(applied.clone())),
         }
     }
 
     fn applied(&self) -> ApplyOutcome {
         let (revision, result) = match self {
-            Self::Created(revision) => (*revision, OpResult::Created),
-            Self::Updated(revision) => (*revision, OpResult::Updated),
+            Self::Created(revision) => (*revision, WriteOpResult::Created),
+            Self::Updated(revision) => (*revision, WriteOpResult::Updated),
             Self::Other(applied) => return ApplyOutcome::clone(applied),
         };
         ApplyOutcome {
@@ -156,10 +156,10 @@ mod tests {
     #[test]
     fn cached_results_round_trip_with_the_same_json() {
         let results = [
-            vec![OpResult::Created],
-            vec![OpResult::Updated],
-            vec![OpResult::Deleted(2)],
-            vec![OpResult::Created; 2],
+            vec![WriteOpResult::Created],
+            vec![WriteOpResult::Updated],
+            vec![WriteOpResult::Deleted(2)],
+            vec![WriteOpResult::Created; 2],
         ];
         for results in results {
             let applied = ApplyOutcome {

@@ -11,8 +11,8 @@ use ursa_model::{CompactJson, Resource, ResourceKey, Timestamp};
 
 use crate::{
     change::{
-        ApplyOutcome, Changeset, ChangesetMode, HistoryId, OpError, OpResult, PutOp, ResourceChange, Revision, RevisionChanges,
-        StoreCommand, WriteOp, WritePrecondition,
+        ApplyOutcome, Changeset, ChangesetMode, HistoryId, PutOp, ResourceChange, Revision, RevisionChanges, StoreCommand, WriteOp,
+        WriteOpError, WriteOpResult, WritePrecondition,
     },
     requests::Requests,
     view::StoreView,
@@ -127,7 +127,7 @@ impl StoreState {
                         rejected = Some((i, err));
                         break;
                     }
-                    results.push(OpResult::Refused(err));
+                    results.push(WriteOpResult::Refused(err));
                 }
             }
         }
@@ -174,13 +174,13 @@ impl StoreState {
         view.history.push(Arc::new(entry));
     }
 
-    fn check(&self, key: &ResourceKey, expect: WritePrecondition) -> Result<(), OpError> {
+    fn check(&self, key: &ResourceKey, expect: WritePrecondition) -> Result<(), WriteOpError> {
         match (expect, self.view.get(key)) {
             (WritePrecondition::Any, _) | (WritePrecondition::Absent, None) | (WritePrecondition::Present, Some(_)) => Ok(()),
-            (WritePrecondition::Absent, Some(_)) => Err(OpError::Exists(key.clone())),
-            (WritePrecondition::Present | WritePrecondition::Version(_), None) => Err(OpError::Missing(key.clone())),
+            (WritePrecondition::Absent, Some(_)) => Err(WriteOpError::Exists(key.clone())),
+            (WritePrecondition::Present | WritePrecondition::Version(_), None) => Err(WriteOpError::Missing(key.clone())),
             (WritePrecondition::Version(want), Some(have)) if have.version == want => Ok(()),
-            (WritePrecondition::Version(want), Some(have)) => Err(OpError::Conflict {
+            (WritePrecondition::Version(want), Some(have)) => Err(WriteOpError::Conflict {
                 key: key.clone(),
                 have: have.version,
                 want,
@@ -188,15 +188,15 @@ impl StoreState {
         }
     }
 
-    fn put(&mut self, put: &PutOp, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<OpResult, OpError> {
+    fn put(&mut self, put: &PutOp, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<WriteOpResult, WriteOpError> {
         self.check(&put.key, put.expect)?;
         // Take the keys of stored resources where there are any, so that all their copies share one text.
         let owner = match &put.owner {
-            Some(owner) if *owner == put.key => return Err(OpError::OwnerCycle(put.key.clone())),
+            Some(owner) if *owner == put.key => return Err(WriteOpError::OwnerCycle(put.key.clone())),
             Some(owner) => Some(
                 self.view
                     .get(owner)
-                    .ok_or_else(|| OpError::OwnerMissing(owner.clone()))?
+                    .ok_or_else(|| WriteOpError::OwnerMissing(owner.clone()))?
                     .key
                     .clone(),
             ),
@@ -212,7 +212,7 @@ impl StoreState {
             && old.status == status
             && (put.owner.is_none() || old.owner == put.owner)
         {
-            return Ok(OpResult::Unchanged);
+            return Ok(WriteOpResult::Unchanged);
         }
         let owner = owner.or_else(|| old.as_ref().and_then(|o| o.owner.clone()));
         let previous = old.as_ref().and_then(|o| o.owner.as_ref());
@@ -236,16 +236,20 @@ impl StoreState {
             create_revision: old.as_ref().map_or(revision, |o| o.create_revision),
             mod_revision: revision,
         });
-        let done = if old.is_some() { OpResult::Updated } else { OpResult::Created };
+        let done = if old.is_some() {
+            WriteOpResult::Updated
+        } else {
+            WriteOpResult::Created
+        };
         self.view.objects.insert_mut(key.clone(), new.clone());
         touched.entry(key).or_insert((old, None)).1 = Some(new);
         Ok(done)
     }
 
-    fn delete(&mut self, key: &ResourceKey, expect: WritePrecondition, touched: &mut Touched) -> Result<OpResult, OpError> {
+    fn delete(&mut self, key: &ResourceKey, expect: WritePrecondition, touched: &mut Touched) -> Result<WriteOpResult, WriteOpError> {
         self.check(key, expect)?;
         if self.view.get(key).is_none() {
-            return Ok(OpResult::Unchanged);
+            return Ok(WriteOpResult::Unchanged);
         }
         let mut removed = 0;
         let mut level = vec![key.clone()];
@@ -268,7 +272,7 @@ impl StoreState {
             }
             level = next;
         }
-        Ok(OpResult::Deleted(removed))
+        Ok(WriteOpResult::Deleted(removed))
     }
 
     fn owned_by(&self, owner: &ResourceKey) -> Vec<ResourceKey> {

@@ -18,14 +18,14 @@ use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 use ursa_runtime::error::ErrorChain;
-use ursa_runtime::tasks::{OnExit, StopReason, TaskGroup};
+use ursa_runtime::tasks::{ProcessStopReason, TaskExitPolicy, TaskGroup};
 use ursa_runtime::{Backoff, CancellationToken, heartbeat};
 use ursa_state::{HistoryId, StoreView};
 
 use crate::disk;
-use crate::error::OpenError;
-use crate::log::{EntryId, LogFailure};
-use crate::net::{PeerRefusal, RaftPeers, admission};
+use crate::error::StoreOpenError;
+use crate::log::{EntryId, WalFailure};
+use crate::net::{PeerCallRejection, RaftPeers, admission};
 use crate::raft::SnapshotRequests;
 use crate::store::{Inner, Store};
 
@@ -92,7 +92,8 @@ struct Runner<'a> {
 impl Runner<'_> {
     fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let closing = self.closing.clone();
-        self.tasks.spawn(name, OnExit::Ignore, |cancel| until(cancel, closing, work));
+        self.tasks
+            .spawn(name, TaskExitPolicy::Ignore, |cancel| until(cancel, closing, work));
     }
 }
 
@@ -136,9 +137,9 @@ async fn snapshots(inner: Weak<Inner>, snapshot_requests: Arc<SnapshotRequests>)
 /// Stops the process when the store cannot continue.
 async fn health(
     inner: Weak<Inner>,
-    mut failure: watch::Receiver<Option<LogFailure>>,
+    mut failure: watch::Receiver<Option<WalFailure>>,
     fatal: Arc<Notify>,
-    mut evicted: Option<watch::Receiver<Option<PeerRefusal>>>,
+    mut evicted: Option<watch::Receiver<Option<PeerCallRejection>>>,
     tasks: TaskGroup,
 ) {
     loop {
@@ -160,7 +161,7 @@ async fn health(
         }
         if let Some(error) = store.why_stopped() {
             tracing::error!(error, "the store has failed: this process stops");
-            tasks.stop(StopReason::Failed {
+            tasks.stop(ProcessStopReason::Failed {
                 task: "store".to_owned(),
                 error,
             });
@@ -205,7 +206,7 @@ async fn history(inner: Weak<Inner>, mut views: watch::Receiver<StoreView>, task
         let Some(store) = inner.upgrade().map(Store::from) else { return };
         match store.note_history().await {
             Ok(()) => return,
-            Err(OpenError::Io { source, .. }) if disk::is_refusal(&source) => {
+            Err(StoreOpenError::Io { source, .. }) if disk::is_refusal(&source) => {
                 tracing::warn!(error = %source, "the id of the history is not stored yet")
             }
             Err(error) => break error,
@@ -217,7 +218,7 @@ async fn history(inner: Weak<Inner>, mut views: watch::Receiver<StoreView>, task
     };
     let error = ErrorChain(&error).to_string();
     tracing::error!(error, "cannot store the id of the history");
-    tasks.stop(StopReason::Failed {
+    tasks.stop(ProcessStopReason::Failed {
         task: "store".to_owned(),
         error,
     });

@@ -188,7 +188,7 @@ pub struct RaftMembers {
 
 /// The members of the group, with the id of the log entry that set them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredMembers {
+pub struct StoredRaftMembers {
     pub since: Option<EntryId>,
     pub members: RaftMembers,
 }

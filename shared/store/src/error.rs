@@ -1,7 +1,7 @@
 //! Errors of the store, grouped by what the caller can do about them.
 use std::path::PathBuf;
 
-use ursa_state::{OpError, Revision};
+use ursa_state::{Revision, WriteOpError};
 
 use crate::{folder, level, log, seal, snapshot};
 
@@ -23,7 +23,7 @@ pub enum Error {
     Rejected {
         /// Index of the operation in the changeset.
         op: usize,
-        reason: OpError,
+        reason: WriteOpError,
         /// Revision at which the precondition did not hold.
         revision: Revision,
     },
@@ -66,7 +66,7 @@ impl Error {
 
 /// Why the store cannot be opened. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum StoreOpenError {
     /// The folder is in use, belongs to another node, or cannot be understood.
     #[error(transparent)]
     Folder(#[from] folder::Error),

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use serde::{Deserialize, Serialize};
-use ursa_runtime::lock::{self, DataLock};
+use ursa_runtime::lock::{self, DataFolderLock};
 use ursa_state::HistoryId;
 use uuid::Uuid;
 
@@ -96,20 +96,20 @@ pub struct DataFolder {
     disk: Arc<dyn FileSystem>,
     dir: PathBuf,
     node: Node,
-    lock: WeakLock,
+    lock: WeakDataFolderLock,
 }
 
 /// A weak reference to the data folder's lock. Writers check it first, so that a late write cannot overwrite the data of the next process
 /// that locks the folder.
 #[derive(Clone, Debug)]
-pub struct WeakLock(Option<Weak<DataLock>>);
+pub struct WeakDataFolderLock(Option<Weak<DataFolderLock>>);
 
-impl WeakLock {
+impl WeakDataFolderLock {
     /// Keeps the folder locked for as long as the returned value lives.
     ///
     /// # Errors
     /// The lock of the folder was already released.
-    pub fn upgrade(&self) -> std::io::Result<Option<Arc<DataLock>>> {
+    pub fn upgrade(&self) -> std::io::Result<Option<Arc<DataFolderLock>>> {
         match &self.0 {
             None => Ok(None),
             Some(lock) => match lock.upgrade() {
@@ -150,7 +150,7 @@ impl DataFolder {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn open(disk: Arc<dyn FileSystem>, dir: &Path, node_id: u64) -> Result<(Self, Option<Arc<DataLock>>), Error> {
+    pub fn open(disk: Arc<dyn FileSystem>, dir: &Path, node_id: u64) -> Result<(Self, Option<Arc<DataFolderLock>>), Error> {
         let io = |action, path: &Path| {
             let path = path.to_owned();
             move |source| Error::Io { action, path, source }
@@ -159,7 +159,7 @@ impl DataFolder {
         // Put the lock file in the log's subfolder, because the program that uses the store may lock the data folder itself.
         let lock = disk
             .real_path(&dir.join("log"))
-            .map(|path| DataLock::acquire(&path))
+            .map(|path| DataFolderLock::acquire(&path))
             .transpose()?
             .map(Arc::new);
         let version = dir.join("VERSION");
@@ -234,7 +234,7 @@ impl DataFolder {
             disk,
             dir: dir.to_owned(),
             node,
-            lock: WeakLock(lock.as_ref().map(Arc::downgrade)),
+            lock: WeakDataFolderLock(lock.as_ref().map(Arc::downgrade)),
         };
         folder.write_node().map_err(io("write", &node_file))?;
         Ok((folder, lock))
@@ -351,7 +351,7 @@ impl DataFolder {
     }
 
     /// Returns a weak reference to the folder's lock. Upgrade it before you write anything to the folder.
-    pub fn lock(&self) -> WeakLock {
+    pub fn lock(&self) -> WeakDataFolderLock {
         self.lock.clone()
     }
 

@@ -56,12 +56,12 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use error::{Error, OpenError};
+pub use error::{Error, StoreOpenError};
 pub use folder::{holds_node, node_in};
 pub use level::FeatureLevelRange;
-pub use net::{ClusterConfig, NodeTls, PeerNode, PeerRefusal, PeerStatus, QuorumContact, RaftPeers, lease_for};
+pub use net::{AuthenticatedPeer, ClusterConfig, NodeTls, PeerCallRejection, PeerStatus, QuorumContact, RaftPeers, lease_for};
 pub use raft::RaftTimings;
 pub use seal::{EncryptionSettings, KeyEncryptionKey, KeyId};
 pub use store::leader_write::LeaderWriteError;
-pub use store::members::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, MembershipLedger};
-pub use store::{EncryptionStatus, FirstStart, RaftRole, Store, StoreConfig, StoreStatus};
+pub use store::members::{MemberChange, MemberChangeError, MemberChangeOutcome, MemberChangeRefusal, MembershipLedger};
+pub use store::{EncryptionStatus, FirstStartMode, RaftRole, Store, StoreConfig, StoreStatus};

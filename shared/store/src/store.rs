@@ -36,7 +36,7 @@ use ursa_state::{HistoryId, Revision, StoreCommand, StoreView};
 use crate::backup;
 use crate::codec::MemberAddress;
 use crate::disk::FileSystem;
-use crate::error::{Error, OpenError};
+use crate::error::{Error, StoreOpenError};
 use crate::folder::DataFolder;
 use crate::level::FeatureLevelRange;
 use crate::local::LocalDb;
@@ -53,7 +53,7 @@ pub(crate) use stored::{Opening, Stored, open_stored};
 
 /// What a node without data does on its first start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FirstStart {
+pub enum FirstStartMode {
     /// Create (found) a new Raft group, either with the configured members or with this node alone.
     #[default]
     Found,
@@ -71,12 +71,12 @@ pub struct StoreConfig {
     pub node_id: u64,
     /// The group that the node belongs to. The default is `None`, which means a single-node group.
     pub cluster: Option<ClusterConfig>,
-    /// What the node does on its first start. The default is [`FirstStart::Found`].
-    pub first_start: FirstStart,
+    /// What the node does on its first start. The default is [`FirstStartMode::Found`].
+    pub first_start: FirstStartMode,
     /// The Raft timeouts and intervals, and how often snapshots are made.
     pub timings: RaftTimings,
     /// Size settings of the Raft log.
-    pub log: log::LogOptions,
+    pub log: log::WalOptions,
     /// Maximum size of an encoded changeset, in bytes. The default is 3 MiB, which fits into one gRPC message of 4 MiB together with its
     /// overhead.
     pub max_changeset_bytes: usize,
@@ -111,9 +111,9 @@ impl StoreConfig {
             data_dir: data_dir.into(),
             node_id,
             cluster: None,
-            first_start: FirstStart::default(),
+            first_start: FirstStartMode::default(),
             timings: RaftTimings::default(),
-            log: log::LogOptions::default(),
+            log: log::WalOptions::default(),
             max_changeset_bytes: 3 << 20,
             max_bytes: 2 << 30,
             propose_timeout: Duration::from_secs(10),
@@ -267,8 +267,8 @@ impl Store {
     /// `tasks` runs the background work. That work stops the process if the disk fails, or if the group rejects this node's data folder.
     ///
     /// # Errors
-    /// See [`OpenError`]. The store refuses to open rather than lose acknowledged data.
-    pub fn open(config: StoreConfig, disk: Arc<dyn FileSystem>, tasks: &TaskGroup) -> BoxFuture<'_, Result<Self, OpenError>> {
+    /// See [`StoreOpenError`]. The store refuses to open rather than lose acknowledged data.
+    pub fn open(config: StoreConfig, disk: Arc<dyn FileSystem>, tasks: &TaskGroup) -> BoxFuture<'_, Result<Self, StoreOpenError>> {
         Box::pin(async move {
             let identity = cluster::identity(&config)?;
             let (at, on) = (config.clone(), disk.clone());
@@ -277,7 +277,7 @@ impl Store {
                     backup::is_finished(&*on, &at.data_dir).and_then(|()| open_stored(&at, &on, Opening::Member))
                 })
                 .await
-                .map_err(|error| OpenError::Start(error.to_string()))??
+                .map_err(|error| StoreOpenError::Start(error.to_string()))??
             } else {
                 backup::is_finished(&*on, &at.data_dir)?;
                 open_stored(&at, &on, Opening::Member)?
@@ -303,7 +303,7 @@ impl Store {
             let entries = Entries::new(log.clone(), confirmed.clone(), disk.clone());
             let encryption = encryption::Progress::new(&keys);
             let started = raft::start(config.node_id, &config.timings, entries, machine, peers.clone()).await;
-            let raft = started.map_err(|error| OpenError::Start(ErrorChain(&error).to_string()))?;
+            let raft = started.map_err(|error| StoreOpenError::Start(ErrorChain(&error).to_string()))?;
             let local = LocalDb::open(&*disk, &folder, &keys, refused.clone());
             let store = Self {
                 inner: Arc::new(Inner {
@@ -344,7 +344,7 @@ impl Store {
                     if store.is_leader_alone()
                         && let Err(error) = store.raise_level().await
                     {
-                        return Err(OpenError::Start(error.to_string()));
+                        return Err(StoreOpenError::Start(error.to_string()));
                     }
                 }
                 Some(peers) => store.join_group(peers, tasks),
@@ -355,11 +355,11 @@ impl Store {
     }
 
     /// Creates the group if there is none. In a single-node group, this node then becomes leader without waiting for an election timeout.
-    async fn form_alone(&self) -> Result<(), OpenError> {
+    async fn form_alone(&self) -> Result<(), StoreOpenError> {
         let Inner { raft, config, .. } = &*self.inner;
-        let failed = |error: &(dyn std::error::Error + 'static)| OpenError::Start(ErrorChain(error).to_string());
+        let failed = |error: &(dyn std::error::Error + 'static)| StoreOpenError::Start(ErrorChain(error).to_string());
         let is_member = raft.is_initialized().await.map_err(|error| failed(&error))?;
-        if !is_member && config.first_start == FirstStart::Found {
+        if !is_member && config.first_start == FirstStartMode::Found {
             raft.initialize(BTreeMap::from([(config.node_id, MemberAddress::default())]))
                 .await
                 .map_err(|error| failed(&error))?;
@@ -370,10 +370,10 @@ impl Store {
         Ok(())
     }
 
-    async fn recover_alone(&self) -> Result<(), OpenError> {
+    async fn recover_alone(&self) -> Result<(), StoreOpenError> {
         let Inner { raft, config, .. } = &*self.inner;
         let sole = raft.voter_ids().eq([config.node_id]);
-        if config.first_start == FirstStart::WaitToBeAdded && raft.voter_ids().next().is_none() {
+        if config.first_start == FirstStartMode::WaitToBeAdded && raft.voter_ids().next().is_none() {
             return Ok(());
         }
         match raft.wait_for_recovery(Some(config.recovery_timeout)).await {
@@ -381,7 +381,7 @@ impl Store {
                 self.inner.recovered.send_replace(true);
             }
             Err(error) if sole => {
-                return Err(OpenError::Start(format!(
+                return Err(StoreOpenError::Start(format!(
                     "recovery: {}",
                     self.why_stopped().unwrap_or(error.to_string())
                 )));
@@ -392,7 +392,9 @@ impl Store {
             ),
         }
         if self.view().history_id() == HistoryId::default() && raft.is_leader() {
-            self.begin_history().await.map_err(|error| OpenError::Start(error.to_string()))?;
+            self.begin_history()
+                .await
+                .map_err(|error| StoreOpenError::Start(error.to_string()))?;
         }
         self.note_history().await
     }
@@ -411,7 +413,7 @@ impl Store {
 
     /// Records the id of the store's revision history in `node.json` in the data folder, so that the next start can check the stored data
     /// against it.
-    pub(crate) async fn note_history(&self) -> Result<(), OpenError> {
+    pub(crate) async fn note_history(&self) -> Result<(), StoreOpenError> {
         let history = self.view().history_id();
         if history == HistoryId::default() {
             return Ok(());
@@ -422,7 +424,7 @@ impl Store {
         let folder = self.inner.folder.clone();
         let path = folder.lock().part("node.json");
         let noted = crate::disk::run(&*self.inner.disk, move || folder.lock().set_history(history)).await;
-        noted.map_err(|source| OpenError::Io {
+        noted.map_err(|source| StoreOpenError::Io {
             action: "write",
             path,
             source,

@@ -22,13 +22,13 @@ const SCOPE: &str = "cp";
 
 /// Checks zone tokens with the keys that are in the store at that moment.
 #[derive(Clone, Debug)]
-pub struct TokenAuth {
+pub struct ZoneTokenAuthenticator {
     views: watch::Receiver<StoreView>,
     required: bool,
     keys: Arc<VerifierCache<ZoneClaims>>,
 }
 
-impl TokenAuth {
+impl ZoneTokenAuthenticator {
     /// Creates an authenticator that requires a token from every zone.
     pub fn required(views: watch::Receiver<StoreView>) -> Self {
         Self {
@@ -67,7 +67,7 @@ impl TokenAuth {
     }
 }
 
-impl ZoneAuth for TokenAuth {
+impl ZoneAuth for ZoneTokenAuthenticator {
     fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), ZoneAuthDenied> {
         let Some(token) = token else {
             return if self.required { Err(ZoneAuthDenied::Missing) } else { Ok(()) };
@@ -98,7 +98,7 @@ impl ZoneAuth for TokenAuth {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::MemoryTiers;
+    use crate::testing::InMemoryResourceStores;
     use std::time::Duration;
     use ursa_model::labels::WritingControlPlane;
     use ursa_pki::token::{SigningKey, issue};
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn token_is_checked_with_the_keys_of_the_store() {
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
             memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);
@@ -121,7 +121,7 @@ mod tests {
             };
             issue(&key, kid, &claims, Duration::from_secs(60), OffsetDateTime::now_utc()).unwrap()
         };
-        let auth = TokenAuth::required(memory.views());
+        let auth = ZoneTokenAuthenticator::required(memory.views());
         let east: ZoneName = "east".parse().unwrap();
         let good = token("east", &[], "2");
         assert_eq!(auth.check(&east, Some(&good.token)), Ok(()));
@@ -139,7 +139,7 @@ mod tests {
             Err(ZoneAuthDenied::OtherZone { token_zone: "west".into() })
         );
         assert_eq!(auth.check(&east, None), Err(ZoneAuthDenied::Missing));
-        let optional = TokenAuth::optional(memory.views());
+        let optional = ZoneTokenAuthenticator::optional(memory.views());
         assert_eq!(optional.check(&east, None), Ok(()));
         assert!(optional.check(&east, Some("x")).is_err(), "a token that is sent must be good");
         put("zone-token-revocations", &good.jti);
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn keys_are_read_once_until_a_secret_of_theirs_changes() {
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
         let put = |name: &str, text: &str| {
             let spec = serde_json::to_value(Secret::of(text.as_bytes())).unwrap();
             memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", name, spec);
@@ -156,7 +156,7 @@ mod tests {
         let (old, new) = (SigningKey::generate().unwrap(), SigningKey::generate().unwrap());
         let name = "zone-token-signing-key-1";
         put(name, &old.private_pem());
-        let auth = TokenAuth::required(memory.views());
+        let auth = ZoneTokenAuthenticator::required(memory.views());
         let keys = || auth.keys(&memory.view());
         let first = keys();
         put("another-secret", "x");

@@ -5,11 +5,11 @@
 //!
 //! Invariants:
 //! - On one node, at most one stream per zone and sync direction has the winning claim.
-//! - Nodes that have received each other's claims agree on which claim is the newest and wins ([`StreamClaim::fence`]).
+//! - Nodes that have received each other's claims agree on which claim is the newest and wins ([`KdsStreamClaim::fence`]).
 //! - A stream that was replaced by a newer one reads and stores nothing new.
 //!
-//! Each node sends all its claims ([`StreamClaims::own`]) to every other node whenever they change, and receives theirs with [`StreamClaims::learn`].
-//! [`StreamClaims::node_gone`] reports a node that is dead or unreachable. [`StreamClaims::owner`] names the node that is responsible for the resources
+//! Each node sends all its claims ([`KdsStreamClaims::own`]) to every other node whenever they change, and receives theirs with [`KdsStreamClaims::learn`].
+//! [`KdsStreamClaims::node_gone`] reports a node that is dead or unreachable. [`KdsStreamClaims::owner`] names the node that is responsible for the resources
 //! that a zone reports.
 //!
 //! Claims do not go through Raft. While two nodes are partitioned, a zone may have a stream to each, with different fencing tokens. When the
@@ -39,20 +39,20 @@ const MAX_CLAIMS: usize = 20_000;
 
 /// The direction of a sync stream. A zone has one current stream for each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum StreamKind {
+pub enum KdsStreamDirection {
     GlobalToZone,
     ZoneToGlobal,
 }
 
 /// A zone and a sync direction. Only one stream at a time may represent the zone in that direction.
-pub type StreamSlot = (ZoneName, StreamKind);
+pub type KdsStreamSlot = (ZoneName, KdsStreamDirection);
 
 /// The record that a stream wants to represent a zone in one sync direction. It is sent to all nodes of the global, and the newest claim
 /// wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StreamClaim {
+pub struct KdsStreamClaim {
     pub zone: ZoneName,
-    pub kind: StreamKind,
+    pub kind: KdsStreamDirection,
     /// The node that serves the stream.
     pub node: Arc<str>,
     /// The instance id of the zone's process. It is empty for unmodified Kuma zones.
@@ -66,9 +66,9 @@ pub struct StreamClaim {
     pub epoch: u64,
 }
 
-impl StreamClaim {
+impl KdsStreamClaim {
     /// The zone and kind of stream that the claim applies to.
-    pub fn slot(&self) -> StreamSlot {
+    pub fn slot(&self) -> KdsStreamSlot {
         (self.zone.clone(), self.kind)
     }
 
@@ -80,7 +80,7 @@ impl StreamClaim {
 
 /// Why a stream may not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClaimRefused {
+pub enum KdsStreamClaimError {
     /// Two processes claim to be one zone.
     #[error(
         "another control plane of zone {zone} (instance {incumbent:?}) is connected and stays: control planes with this zone name replaced \
@@ -94,38 +94,38 @@ pub enum ClaimRefused {
 
 /// The claims of all nodes, as this node knows them. Clones share the same state.
 #[derive(Clone)]
-pub struct StreamClaims(Arc<Shared>);
+pub struct KdsStreamClaims(Arc<Shared>);
 
 struct Shared {
     node: Arc<str>,
     table: Mutex<Table>,
-    own: watch::Sender<Arc<[StreamClaim]>>,
+    own: watch::Sender<Arc<[KdsStreamClaim]>>,
 }
 
 #[derive(Default)]
 struct Table {
-    own: BTreeMap<StreamSlot, Vec<Own>>,
-    remote: BTreeMap<Arc<str>, BTreeMap<StreamSlot, Remote>>,
-    swaps: BTreeMap<StreamSlot, VecDeque<Instant>>,
+    own: BTreeMap<KdsStreamSlot, Vec<Own>>,
+    remote: BTreeMap<Arc<str>, BTreeMap<KdsStreamSlot, Remote>>,
+    swaps: BTreeMap<KdsStreamSlot, VecDeque<Instant>>,
 }
 
 /// The claim with which a stream on this node represents its zone. The record is kept until the stream has ended.
 struct Own {
-    claim: StreamClaim,
+    claim: KdsStreamClaim,
     lost: CancellationToken,
     gone: CancellationToken,
 }
 
 struct Remote {
-    claim: StreamClaim,
+    claim: KdsStreamClaim,
     /// Cancelled when the node that serves this stream no longer lists the stream's claim.
     gone: CancellationToken,
 }
 
 /// A stream's right to represent a zone. It ends when it is dropped, or when a newer stream takes over.
-pub struct ClaimGuard {
-    claims: StreamClaims,
-    claim: StreamClaim,
+pub struct KdsStreamClaimGuard {
+    claims: KdsStreamClaims,
+    claim: KdsStreamClaim,
     /// Cancelled when a newer stream took over, here or at another node.
     pub lost: CancellationToken,
     gone: CancellationToken,
@@ -137,22 +137,22 @@ pub struct ClaimGuard {
     pub remote_predecessors: Vec<CancellationToken>,
 }
 
-impl fmt::Debug for StreamClaims {
+impl fmt::Debug for KdsStreamClaims {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("StreamClaims").field(&self.0.node).finish()
+        f.debug_tuple("KdsStreamClaims").field(&self.0.node).finish()
     }
 }
 
-impl fmt::Debug for ClaimGuard {
+impl fmt::Debug for KdsStreamClaimGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ClaimGuard").field(&self.claim).finish()
+        f.debug_tuple("KdsStreamClaimGuard").field(&self.claim).finish()
     }
 }
 
 impl Table {
     /// Returns the claim of the stream that currently represents this zone and sync direction. It is the newest claim among the streams
     /// that are known to be alive.
-    fn holder(&self, slot: &StreamSlot) -> Option<&StreamClaim> {
+    fn holder(&self, slot: &KdsStreamSlot) -> Option<&KdsStreamClaim> {
         let own = self
             .own
             .get(slot)
@@ -166,7 +166,7 @@ impl Table {
 
     /// Records a takeover: one zone process replaces the stream of another process with the same zone name. Returns `false` if there were
     /// already `MAX_SWAPS` takeovers within `SWAP_WINDOW`.
-    fn swap(&mut self, slot: &StreamSlot, now: Instant) -> bool {
+    fn swap(&mut self, slot: &KdsStreamSlot, now: Instant) -> bool {
         let swaps = self.swaps.entry(slot.clone()).or_default();
         swaps.retain(|at| now.duration_since(*at) < SWAP_WINDOW);
         if swaps.len() >= MAX_SWAPS {
@@ -177,7 +177,7 @@ impl Table {
     }
 
     /// Cancels this node's streams for this zone and sync direction, except the stream with the newest claim.
-    fn end_older(&mut self, slot: &StreamSlot) {
+    fn end_older(&mut self, slot: &KdsStreamSlot) {
         let Some(newest) = self.holder(slot).cloned() else { return };
         for own in self.own.get(slot).into_iter().flatten() {
             if own.claim.fence() < newest.fence() {
@@ -194,11 +194,11 @@ impl Table {
     }
 }
 
-fn is_other(claim: &StreamClaim, instance: &str) -> bool {
+fn is_other(claim: &KdsStreamClaim, instance: &str) -> bool {
     instance.is_empty() || claim.instance.as_ref() != instance
 }
 
-impl StreamClaims {
+impl KdsStreamClaims {
     /// Creates an empty table of claims. `node` identifies this process among all nodes. It must be unique, and should change with every
     /// start.
     pub fn new(node: impl Into<Arc<str>>) -> Self {
@@ -215,35 +215,45 @@ impl StreamClaims {
 
     /// Returns a watch of the claims of this node's zone streams. Send them to the other nodes whenever they change. The claim of a
     /// replaced stream stays in the list until that stream has stored its last data.
-    pub fn own(&self) -> watch::Receiver<Arc<[StreamClaim]>> {
+    pub fn own(&self) -> watch::Receiver<Arc<[KdsStreamClaim]>> {
         self.0.own.subscribe()
     }
 
     /// Returns the claim of the zone's current ZoneToGlobal stream, across all known nodes. The node that serves this stream is responsible
     /// for the resources that the zone reports.
-    pub fn owner(&self, zone: &ZoneName) -> Option<StreamClaim> {
-        self.0.table.lock().holder(&(zone.clone(), StreamKind::ZoneToGlobal)).cloned()
+    pub fn owner(&self, zone: &ZoneName) -> Option<KdsStreamClaim> {
+        self.0
+            .table
+            .lock()
+            .holder(&(zone.clone(), KdsStreamDirection::ZoneToGlobal))
+            .cloned()
     }
 
     /// Registers a stream that begins on this node as the zone's current stream in the direction `kind`. Pass the `instance` and `session`
     /// that the zone sent. Unmodified Kuma zones send neither, so each of their streams counts as coming from a new process.
     ///
     /// # Errors
-    /// [`ClaimRefused`] if the new stream may not replace the zone's current stream. The current stream then continues.
-    pub fn claim(&self, zone: &ZoneName, kind: StreamKind, instance: &str, session: u64) -> Result<ClaimGuard, ClaimRefused> {
+    /// [`KdsStreamClaimError`] if the new stream may not replace the zone's current stream. The current stream then continues.
+    pub fn claim(
+        &self,
+        zone: &ZoneName,
+        kind: KdsStreamDirection,
+        instance: &str,
+        session: u64,
+    ) -> Result<KdsStreamClaimGuard, KdsStreamClaimError> {
         let mut table = self.0.table.lock();
         let slot = (zone.clone(), kind);
         let holder = table.holder(&slot).cloned();
         if let Some(holder) = &holder {
             if is_other(holder, instance) {
                 if !table.swap(&slot, Instant::now()) {
-                    return Err(ClaimRefused::Contested {
+                    return Err(KdsStreamClaimError::Contested {
                         zone: zone.clone(),
                         incumbent: holder.instance.clone(),
                     });
                 }
             } else if session < holder.session {
-                return Err(ClaimRefused::Late {
+                return Err(KdsStreamClaimError::Late {
                     zone: zone.clone(),
                     session,
                 });
@@ -255,7 +265,7 @@ impl StreamClaims {
             .max()
             .unwrap_or(0);
         let clock = Timestamp::now().0;
-        let claim = StreamClaim {
+        let claim = KdsStreamClaim {
             zone: zone.clone(),
             kind,
             node: self.0.node.clone(),
@@ -274,7 +284,7 @@ impl StreamClaims {
         let remote_predecessors = table.remote.values().filter_map(|r| r.get(&slot)).map(|r| r.gone.clone()).collect();
         table.end_older(&slot);
         self.publish(&table);
-        Ok(ClaimGuard {
+        Ok(KdsStreamClaimGuard {
             claims: self.clone(),
             claim,
             lost,
@@ -285,7 +295,7 @@ impl StreamClaims {
     }
 
     /// Replaces all known claims of another node.
-    pub fn learn(&self, node: &str, claims: impl IntoIterator<Item = StreamClaim>) {
+    pub fn learn(&self, node: &str, claims: impl IntoIterator<Item = KdsStreamClaim>) {
         if node == self.0.node.as_ref() {
             return;
         }
@@ -293,7 +303,7 @@ impl StreamClaims {
         let now = Instant::now();
         let node: Arc<str> = node.into();
         let mut old = table.remote.remove(&node).unwrap_or_default();
-        let mut new: BTreeMap<StreamSlot, Remote> = BTreeMap::new();
+        let mut new: BTreeMap<KdsStreamSlot, Remote> = BTreeMap::new();
         for claim in claims.into_iter().take(MAX_CLAIMS).filter(|c| c.node == node) {
             let slot = claim.slot();
             // If the node lists several claims for one zone and direction, keep the newest. The streams with older claims are about to end.
@@ -319,7 +329,7 @@ impl StreamClaims {
         for known in old.values() {
             known.gone.cancel();
         }
-        let slots: BTreeSet<StreamSlot> = new.keys().cloned().collect();
+        let slots: BTreeSet<KdsStreamSlot> = new.keys().cloned().collect();
         if !new.is_empty() {
             table.remote.insert(node, new);
         }
@@ -342,13 +352,13 @@ impl StreamClaims {
     }
 }
 
-impl ClaimGuard {
-    pub fn claim(&self) -> &StreamClaim {
+impl KdsStreamClaimGuard {
+    pub fn claim(&self) -> &KdsStreamClaim {
         &self.claim
     }
 }
 
-impl Drop for ClaimGuard {
+impl Drop for KdsStreamClaimGuard {
     fn drop(&mut self) {
         let slot = self.claim.slot();
         let mut table = self.claims.0.table.lock();

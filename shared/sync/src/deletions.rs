@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp, wire::IncomingResource};
 use ursa_runtime::lease::Deadline;
 
-use crate::receiver::{DeletionHoldReason, PendingDeletions, ReceiverEvent};
+use crate::receiver::{DeletionHoldReason, KdsReceiverEvent, PendingDeletions};
 
 /// The peer name under which a zone tracks the global, which is its only peer.
 pub const GLOBAL: &str = "global";
@@ -269,15 +269,15 @@ impl Stream {
 
     /// Waits until the grace period of a pending deletion ends, or until the operator decides on the deletions. While `kept` returns
     /// `true`, grace periods do not end. Cancel-safe.
-    pub(crate) async fn next(&self, kept: &(dyn Fn() -> bool + Sync)) -> ReceiverEvent {
+    pub(crate) async fn next(&self, kept: &(dyn Fn() -> bool + Sync)) -> KdsReceiverEvent {
         loop {
             let look = |peer: &mut PeerState| {
                 if let Some(kind) = peer.confirmed.pop_first() {
-                    return Ok(ReceiverEvent::Confirmed(kind));
+                    return Ok(KdsReceiverEvent::Confirmed(kind));
                 }
                 let due = peer.due(self.grace);
                 if !due.is_empty() && !peer.kept && !kept() {
-                    return Ok(ReceiverEvent::GraceOver(due));
+                    return Ok(KdsReceiverEvent::GraceOver(due));
                 }
                 Err((peer.wake.clone(), peer.earliest()))
             };
@@ -334,7 +334,7 @@ mod tests {
     /// Waits up to `time` seconds for a grace period to end, and returns the names of the affected resources.
     async fn due(stream: &Stream, time: u64) -> Vec<String> {
         match within(Duration::from_secs(time), stream.next(NEVER)).await {
-            Ok(ReceiverEvent::GraceOver(keys)) => keys.iter().map(|key| key.name().to_owned()).collect(),
+            Ok(KdsReceiverEvent::GraceOver(keys)) => keys.iter().map(|key| key.name().to_owned()).collect(),
             Ok(other) => panic!("{other:?}"),
             Err(_) => Vec::new(),
         }
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(deletions.confirm("east", Some(Kind::MeshService)), Ok(2));
         assert!(matches!(
             stream.next(NEVER).await,
-            ReceiverEvent::Confirmed(Some(Kind::MeshService))
+            KdsReceiverEvent::Confirmed(Some(Kind::MeshService))
         ));
         assert!(stream.next(NEVER).now_or_never().is_none(), "once");
 

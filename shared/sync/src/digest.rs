@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use ursa_model::{Kind, Labels, Resource, ResourceKey, kind as kinds, kind::StorageTier};
 use ursa_state::{ControlPlaneRole, HistoryId, ResourceCatalog, Revision};
 
-use crate::scope::ReceiverRole;
+use crate::scope::KdsReceiverRole;
 
 /// Hash of one resource.
 pub type ResourceHash = u128;
@@ -90,20 +90,20 @@ pub struct ResourceSetDigest {
 }
 
 impl ResourceSetDigest {
-    pub(crate) fn add(&mut self, hash: ReceiveDecision) {
+    pub(crate) fn add(&mut self, hash: KdsReceiveDecision) {
         match hash {
-            ReceiveDecision::Taken(hash) => self.total = self.total.wrapping_add(hash),
-            ReceiveDecision::Refused(hash) => {
+            KdsReceiveDecision::Taken(hash) => self.total = self.total.wrapping_add(hash),
+            KdsReceiveDecision::Refused(hash) => {
                 self.refused += 1;
                 self.refused_sum = self.refused_sum.wrapping_add(hash);
             }
         }
     }
 
-    pub(crate) fn remove(&mut self, hash: ReceiveDecision) {
+    pub(crate) fn remove(&mut self, hash: KdsReceiveDecision) {
         match hash {
-            ReceiveDecision::Taken(hash) => self.total = self.total.wrapping_sub(hash),
-            ReceiveDecision::Refused(hash) => {
+            KdsReceiveDecision::Taken(hash) => self.total = self.total.wrapping_sub(hash),
+            KdsReceiveDecision::Refused(hash) => {
                 self.refused = self.refused.saturating_sub(1);
                 self.refused_sum = self.refused_sum.wrapping_sub(hash);
             }
@@ -149,7 +149,7 @@ impl ResourceSetDigest {
 
 /// What a receiver does with a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReceiveDecision {
+pub enum KdsReceiveDecision {
     /// The receiver stores the resource, with this hash.
     Taken(ResourceHash),
     /// The receiver refuses the resource. The hash is that of the sender's copy.
@@ -170,14 +170,14 @@ pub(crate) fn parse(text: &str) -> Option<ResourceHash> {
 
 /// Digests of the stored resources that came from one peer. They are updated incrementally as the store changes.
 #[derive(Clone, Debug)]
-pub struct StoredDigests {
-    site: ReceiverRole,
+pub struct StoredResourceDigests {
+    site: KdsReceiverRole,
     at: Option<(HistoryId, Revision)>,
     sums: BTreeMap<Kind, ResourceSetDigest>,
 }
 
-impl StoredDigests {
-    pub fn new(site: ReceiverRole) -> Self {
+impl StoredResourceDigests {
+    pub fn new(site: KdsReceiverRole) -> Self {
         Self {
             site,
             at: None,
@@ -201,10 +201,13 @@ impl StoredDigests {
                         self.sums
                             .entry(change.key.kind())
                             .or_default()
-                            .remove(ReceiveDecision::Taken(before));
+                            .remove(KdsReceiveDecision::Taken(before));
                     }
                     if let Some(after) = change.after.as_deref().and_then(|r| self.count(r)) {
-                        self.sums.entry(change.key.kind()).or_default().add(ReceiveDecision::Taken(after));
+                        self.sums
+                            .entry(change.key.kind())
+                            .or_default()
+                            .add(KdsReceiveDecision::Taken(after));
                     }
                 }
             }
@@ -212,7 +215,7 @@ impl StoredDigests {
                 self.sums.clear();
                 for resource in kinds::ALL.iter().filter(|k| is_covered(**k)).flat_map(|k| view.list(*k)) {
                     if let Some(hash) = self.count(resource) {
-                        self.sums.entry(resource.kind()).or_default().add(ReceiveDecision::Taken(hash));
+                        self.sums.entry(resource.kind()).or_default().add(KdsReceiveDecision::Taken(hash));
                     }
                 }
             }
@@ -239,7 +242,7 @@ impl StoredDigests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{MemoryTiers, key, labels_of};
+    use crate::testing::{InMemoryResourceStores, key, labels_of};
     use proptest::prelude::*;
     use serde_json::json;
     use ursa_model::labels::ORIGIN;
@@ -269,8 +272,8 @@ mod tests {
         /// A digest that was updated step by step equals one that is computed from scratch, and only the peer's resources count.
         #[test]
         fn incremental_digest_equals_a_fresh_one(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
-            let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-            let mut tally = StoredDigests::new(ReceiverRole::Zone);
+            let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+            let mut tally = StoredResourceDigests::new(KdsReceiverRole::Zone);
             for (slot, variant, delete, look) in steps {
                 let name = format!("a{slot}");
                 if delete {
@@ -285,7 +288,7 @@ mod tests {
                 }
             }
             tally.update(&memory.catalog());
-            let mut fresh = StoredDigests::new(ReceiverRole::Zone);
+            let mut fresh = StoredResourceDigests::new(KdsReceiverRole::Zone);
             fresh.update(&memory.catalog());
             prop_assert_eq!(tally.sum(Kind::MeshZoneAddress), fresh.sum(Kind::MeshZoneAddress));
             memory.delete(Kind::MeshZoneAddress, "default", "a0");

@@ -27,11 +27,11 @@ use ursa_state::{GlobalRevision, ResourceCatalog, Revision};
 use crate::{
     digest::{self, ResourceSetDigest},
     mapping::{
-        EncodedKdsResource, MappingContext, MappingProblem, PeerClass, SyncRecipient, WireKey, down::is_enabled, map,
+        EncodedKdsResource, KdsMappingContext, KdsMappingError, KdsPeerClass, KdsResourceKey, SyncRecipient, down::is_enabled, map,
         trust::TrustDomainOwners,
     },
     overlay::Overlay,
-    peer::PeerFeatures,
+    peer::KdsPeerFeatures,
 };
 
 /// Maximum number of changes in the log. A stream that is further behind compares two snapshots instead, which is slower but gives the same
@@ -39,7 +39,7 @@ use crate::{
 const MAX_LOG: usize = 4096;
 
 /// The digests of the resources of one kind, grouped by the features that a peer must support to receive those resources.
-type Sums = BTreeMap<PeerFeatures, ResourceSetDigest>;
+type Sums = BTreeMap<KdsPeerFeatures, ResourceSetDigest>;
 
 /// A summary of one resource kind in a snapshot: the sequence number of its last change, and the digests of its resources.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ struct OfKind {
 }
 
 impl OfKind {
-    fn count(&mut self, entry: &EncodedKdsResource, change: fn(&mut ResourceSetDigest, digest::ReceiveDecision)) {
+    fn count(&mut self, entry: &EncodedKdsResource, change: fn(&mut ResourceSetDigest, digest::KdsReceiveDecision)) {
         let (zones, of_zones) = match entry.only.as_deref() {
             Some(only) => (only, &mut self.for_zone),
             None => {
@@ -84,16 +84,16 @@ impl OfKind {
     }
 }
 
-/// An immutable snapshot of the encoded resources to send to one `PeerClass` of peers. Cheap to clone.
+/// An immutable snapshot of the encoded resources to send to one `KdsPeerClass` of peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct KdsSnapshot {
     /// The id of the `KdsSnapshotBuilder` that made this snapshot. Sequence numbers can be compared only between snapshots with the same id.
     lineage: u64,
     at: GlobalRevision,
     sequence: u64,
-    entries: RedBlackTreeMapSync<WireKey, Arc<EncodedKdsResource>>,
+    entries: RedBlackTreeMapSync<KdsResourceKey, Arc<EncodedKdsResource>>,
     kinds: Arc<BTreeMap<Kind, OfKind>>,
-    log: RedBlackTreeMapSync<u64, Arc<[WireKey]>>,
+    log: RedBlackTreeMapSync<u64, Arc<[KdsResourceKey]>>,
     /// The log no longer contains the changes up to and including this sequence number.
     floor: u64,
     overlays: Arc<[Overlay]>,
@@ -141,13 +141,13 @@ impl KdsSnapshot {
         }
     }
 
-    pub fn get(&self, key: &WireKey) -> Option<&Arc<EncodedKdsResource>> {
+    pub fn get(&self, key: &KdsResourceKey) -> Option<&Arc<EncodedKdsResource>> {
         self.entries.get(key)
     }
 
     /// All entries of a kind, ordered by name.
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&WireKey, &Arc<EncodedKdsResource>)> {
-        let start: WireKey = (kind, "".into());
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (&KdsResourceKey, &Arc<EncodedKdsResource>)> {
+        let start: KdsResourceKey = (kind, "".into());
         self.entries
             .range((Bound::Included(start), Bound::Unbounded))
             .take_while(move |((k, _), _)| *k == kind)
@@ -175,8 +175,8 @@ impl KdsSnapshot {
             let refused = self
                 .entries
                 .iter()
-                .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::ReceiveDecision::Refused(_)));
-            let refused: Vec<WireKey> = refused.map(|(wire, _)| wire.clone()).collect();
+                .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::KdsReceiveDecision::Refused(_)));
+            let refused: Vec<KdsResourceKey> = refused.map(|(wire, _)| wire.clone()).collect();
             // Give the modified snapshot a new `lineage` id, so that `changed_since` does not use the log of changes, which does not apply
             // to it.
             held.lineage = lineage();
@@ -186,7 +186,7 @@ impl KdsSnapshot {
     }
 
     /// Sets or removes an entry. The change gets the next sequence number.
-    fn set(&mut self, wire: &WireKey, entry: Option<Arc<EncodedKdsResource>>) {
+    fn set(&mut self, wire: &KdsResourceKey, entry: Option<Arc<EncodedKdsResource>>) {
         let of_kind = Arc::make_mut(&mut self.kinds).entry(wire.0).or_default();
         of_kind.changed = self.sequence + 1;
         if let Some(old) = self.entries.get(wire) {
@@ -211,7 +211,7 @@ impl KdsSnapshot {
         if related && (older.sequence == self.sequence || (changed..self.sequence).contains(&older.sequence)) {
             return BTreeSet::new();
         }
-        let of_kind = |(k, name): &WireKey| (*k == kind).then(|| name.clone());
+        let of_kind = |(k, name): &KdsResourceKey| (*k == kind).then(|| name.clone());
         if related && older.sequence >= self.floor && older.sequence < self.sequence {
             let later = self.log.range((Bound::Excluded(older.sequence), Bound::Unbounded));
             return later.flat_map(|(_, keys)| keys.iter()).filter_map(of_kind).collect();
@@ -234,23 +234,23 @@ fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &ResourceCatalog, 
     keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
 
-/// Keeps the `KdsSnapshot` for one `PeerClass` of peers up to date as the store changes.
+/// Keeps the `KdsSnapshot` for one `KdsPeerClass` of peers up to date as the store changes.
 #[derive(Clone, Debug)]
 pub struct KdsSnapshotBuilder {
-    class: PeerClass,
+    class: KdsPeerClass,
     catalog: Option<ResourceCatalog>,
     trust: TrustDomainOwners,
     by_source: BTreeMap<ResourceKey, Arc<EncodedKdsResource>>,
     /// Resources that are not sent because another resource maps to the same name on the wire. The resource with the smallest key in the
     /// store is sent. The others are kept here, in case that resource is removed.
-    waiting: BTreeMap<WireKey, BTreeMap<ResourceKey, Arc<EncodedKdsResource>>>,
-    problems: BTreeMap<ResourceKey, MappingProblem>,
+    waiting: BTreeMap<KdsResourceKey, BTreeMap<ResourceKey, Arc<EncodedKdsResource>>>,
+    problems: BTreeMap<ResourceKey, KdsMappingError>,
     current: KdsSnapshot,
 }
 
 impl KdsSnapshotBuilder {
     /// Creates a distributor. It is empty until the first [`KdsSnapshotBuilder::update`].
-    pub fn new(class: PeerClass) -> Self {
+    pub fn new(class: KdsPeerClass) -> Self {
         Self {
             class,
             catalog: None,
@@ -271,7 +271,7 @@ impl KdsSnapshotBuilder {
     }
 
     /// Resources that should be sent but cannot be, by key.
-    pub fn problems(&self) -> &BTreeMap<ResourceKey, MappingProblem> {
+    pub fn problems(&self) -> &BTreeMap<ResourceKey, KdsMappingError> {
         &self.problems
     }
 
@@ -331,7 +331,7 @@ impl KdsSnapshotBuilder {
         if suspects.iter().any(|key| key.kind() == Kind::MeshTrust) || self.catalog.is_none() {
             self.trust = TrustDomainOwners::of(&catalog);
         }
-        let mut touched: BTreeSet<WireKey> = BTreeSet::new();
+        let mut touched: BTreeSet<KdsResourceKey> = BTreeSet::new();
         let mut replaced = self.current.overlays.iter().flat_map(Overlay::sources);
         if suspects.iter().any(|key| key.kind() == Kind::Rollout) || replaced.any(|key| suspects.contains(key)) {
             self.follow_rollouts(&catalog, &mut touched);
@@ -340,7 +340,7 @@ impl KdsSnapshotBuilder {
             let entry = match catalog.get(&key) {
                 None => None,
                 Some(resource) => match map(
-                    &MappingContext {
+                    &KdsMappingContext {
                         catalog: &catalog,
                         trust: &self.trust,
                     },
@@ -381,9 +381,9 @@ impl KdsSnapshotBuilder {
 
     /// Rebuilds the overlays, which hold the resources that running rollouts send instead of the stored ones. If an overlay was added,
     /// removed or extended to more zones, its resources are marked as changed.
-    fn follow_rollouts(&mut self, catalog: &ResourceCatalog, touched: &mut BTreeSet<WireKey>) {
+    fn follow_rollouts(&mut self, catalog: &ResourceCatalog, touched: &mut BTreeSet<KdsResourceKey>) {
         let trust = &self.trust;
-        let new: Arc<[Overlay]> = Overlay::all(&MappingContext { catalog, trust }, &self.class).into();
+        let new: Arc<[Overlay]> = Overlay::all(&KdsMappingContext { catalog, trust }, &self.class).into();
         let old = std::mem::replace(&mut self.current.overlays, new.clone());
         self.current.overlaid = Arc::default();
         let gone = old.iter().filter(|overlay| !new.contains(overlay));
@@ -397,7 +397,7 @@ impl KdsSnapshotBuilder {
 
     /// Whether a change to a resource of this kind can affect what this class of peers receives.
     fn depends_on(&self, kind: Kind) -> bool {
-        self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, PeerClass::ToZones { .. }))
+        self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, KdsPeerClass::ToZones { .. }))
     }
 
     /// Returns the keys of the resources whose wire form may have changed in the catalog `new`.
@@ -453,13 +453,13 @@ impl KdsSnapshotBuilder {
                 out.extend(theirs.filter(|r| r.zone().is_none_or(|z| zones.contains(z))).map(|r| r.key.clone()));
             }
         }
-        if out.iter().any(|k| k.kind() == Kind::MeshTrust) && matches!(self.class, PeerClass::ToZones { .. }) {
+        if out.iter().any(|k| k.kind() == Kind::MeshTrust) && matches!(self.class, KdsPeerClass::ToZones { .. }) {
             out.extend(catalog.list(Kind::MeshTrust).iter().map(|r| r.key.clone()));
         }
     }
 
     /// Replaces the wire form of one resource, or removes it if `entry` is `None`.
-    fn place(&mut self, source: ResourceKey, entry: Option<EncodedKdsResource>, touched: &mut BTreeSet<WireKey>) {
+    fn place(&mut self, source: ResourceKey, entry: Option<EncodedKdsResource>, touched: &mut BTreeSet<KdsResourceKey>) {
         let old = self.by_source.get(&source).cloned();
         if let (Some(old), Some(new)) = (&old, &entry)
             && (&old.name, &old.version, &old.from, &old.only, old.needs) == (&new.name, &new.version, &new.from, &new.only, new.needs)
@@ -468,7 +468,7 @@ impl KdsSnapshotBuilder {
         }
         let kind = source.kind();
         if let Some(old) = old {
-            let wire: WireKey = (kind, old.name.clone());
+            let wire: KdsResourceKey = (kind, old.name.clone());
             if self.current.entries.get(&wire).is_some_and(|e| e.source == source) {
                 let next = self.waiting.get_mut(&wire).and_then(BTreeMap::pop_first);
                 self.current.set(&wire, next.map(|(_, next)| next));
@@ -483,7 +483,7 @@ impl KdsSnapshotBuilder {
         }
         let Some(entry) = entry.map(Arc::new) else { return };
         self.by_source.insert(source, entry.clone());
-        let wire: WireKey = (kind, entry.name.clone());
+        let wire: KdsResourceKey = (kind, entry.name.clone());
         match self.current.entries.get(&wire).cloned() {
             Some(holder) if holder.source < entry.source => {
                 self.waiting.entry(wire).or_default().insert(entry.source.clone(), entry);

@@ -16,7 +16,7 @@ use ursa_state::ResourceCatalog;
 use crate::{
     deletions,
     distribution::KdsSnapshot,
-    receiver::{self, KdsReceiver, ReceivedBatch, StreamCloseReason},
+    receiver::{self, KdsReceivedBatch, KdsReceiver, StreamCloseReason},
     sender::{self, KdsSender},
 };
 
@@ -71,7 +71,7 @@ pub(crate) struct Wire<M, T> {
 enum Item {
     Message(DeltaDiscoveryResponse),
     /// A report for the sender's `observe` callback. It is delivered once all messages before it in the queue have been sent.
-    Report(sender::SenderReport),
+    Report(sender::KdsSenderReport),
 }
 
 /// Runs a [`KdsSender`] until its stream ends. `first` holds the requests that were already read. `slowdown` returns the factor by which
@@ -82,7 +82,7 @@ pub(crate) async fn run_sender<T: Send>(
     inbound: impl Stream<Item = Result<DeltaDiscoveryRequest, Status>> + Send,
     mut contents: impl Contents,
     wire: Wire<DeltaDiscoveryResponse, T>,
-    mut observe: impl FnMut(sender::SenderReport) + Send,
+    mut observe: impl FnMut(sender::KdsSenderReport) + Send,
     slowdown: impl Fn() -> u32 + Send,
 ) -> End {
     let mut inbound = pin!(inbound);
@@ -90,15 +90,16 @@ pub(crate) async fn run_sender<T: Send>(
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     let mut retry: Option<Deadline> = None;
     let mut heartbeat = Deadline::after(HEARTBEAT);
-    let mut events: VecDeque<sender::SenderEvent> = first.into_iter().map(sender::SenderEvent::Request).collect();
+    let mut events: VecDeque<sender::KdsSenderEvent> = first.into_iter().map(sender::KdsSenderEvent::Request).collect();
     let mut refusing = (Vec::new(), false);
     sender.pace();
     loop {
         for event in events.drain(..) {
             let actions = sender.handle(event);
             // Report refusals first, so that nobody takes a stored revision for complete while a part of it is refused.
-            let is_nack =
-                |action: &sender::SenderAction| matches!(action, sender::SenderAction::Report(sender::SenderReport::Nacked { .. }));
+            let is_nack = |action: &sender::KdsSenderAction| {
+                matches!(action, sender::KdsSenderAction::Report(sender::KdsSenderReport::Nacked { .. }))
+            };
             if !refusing.0.is_empty() || actions.iter().any(is_nack) {
                 let mut all = sender.refused_own();
                 let now = (
@@ -108,16 +109,18 @@ pub(crate) async fn run_sender<T: Send>(
                 if now != refusing {
                     refusing = now.clone();
                     let (resources, has_more) = now;
-                    observe(sender::SenderReport::Refusing { resources, has_more });
+                    observe(sender::KdsSenderReport::Refusing { resources, has_more });
                 }
             }
             for action in actions {
                 match action {
-                    sender::SenderAction::Send(message) => queue.push_back(Item::Message(message)),
-                    sender::SenderAction::Report(report @ (sender::SenderReport::Sent { .. } | sender::SenderReport::SentUpTo(_))) => {
+                    sender::KdsSenderAction::Send(message) => queue.push_back(Item::Message(message)),
+                    sender::KdsSenderAction::Report(
+                        report @ (sender::KdsSenderReport::Sent { .. } | sender::KdsSenderReport::SentUpTo(_)),
+                    ) => {
                         queue.push_back(Item::Report(report));
                     }
-                    sender::SenderAction::Report(report) => observe(report),
+                    sender::KdsSenderAction::Report(report) => observe(report),
                 }
             }
         }
@@ -135,7 +138,7 @@ pub(crate) async fn run_sender<T: Send>(
             }
         }
         if queue.is_empty() && sender.wants_room() {
-            events.push_back(sender::SenderEvent::Room);
+            events.push_back(sender::KdsSenderEvent::Room);
             continue;
         }
         tokio::select! {
@@ -147,21 +150,21 @@ pub(crate) async fn run_sender<T: Send>(
                 }
             }
             request = inbound.next() => match request {
-                Some(Ok(request)) => events.push_back(sender::SenderEvent::Request(request)),
+                Some(Ok(request)) => events.push_back(sender::KdsSenderEvent::Request(request)),
                 Some(Err(status)) => return End::Transport(status),
                 None => return End::PeerClosed,
             },
             content = contents.next(), if queue.is_empty() => match content {
-                Some(content) => events.push_back(sender::SenderEvent::Content(content)),
+                Some(content) => events.push_back(sender::KdsSenderEvent::Content(content)),
                 None => return End::SourceGone,
             },
             () = heartbeat.passed() => {
                 heartbeat = Deadline::after(HEARTBEAT.saturating_mul(slowdown()));
-                events.push_back(sender::SenderEvent::Heartbeat);
+                events.push_back(sender::KdsSenderEvent::Heartbeat);
             }
             () = passed(retry), if retry.is_some() => {
                 retry = None;
-                events.push_back(sender::SenderEvent::Retry);
+                events.push_back(sender::KdsSenderEvent::Retry);
             }
         }
     }
@@ -182,7 +185,7 @@ pub(crate) type Outcome = Result<Vec<(ResourceKey, String)>, String>;
 pub(crate) trait Applier: Send {
     /// Returns the newest state of the store. It includes every batch for which `apply` has completed.
     fn catalog(&self) -> ResourceCatalog;
-    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome>;
+    fn apply(&self, batch: Box<KdsReceivedBatch>) -> BoxFuture<'static, Outcome>;
 }
 
 /// Signals for the receiver's loop from outside its stream.
@@ -201,11 +204,11 @@ pub(crate) struct Signals<'a, F> {
 /// itself.
 pub(crate) async fn run_receiver<T: Send>(
     mut receiver: KdsReceiver,
-    opening: Option<Vec<receiver::ReceiverAction>>,
+    opening: Option<Vec<receiver::KdsReceiverAction>>,
     inbound: impl Stream<Item = Result<DeltaDiscoveryResponse, Status>> + Send,
     applier: impl Applier,
     wire: Wire<DeltaDiscoveryRequest, T>,
-    mut observe: impl FnMut(receiver::ReceiverReport) + Send,
+    mut observe: impl FnMut(receiver::KdsReceiverReport) + Send,
     signals: Signals<'_, impl Future<Output = ()> + Send>,
 ) -> End {
     let mut inbound = pin!(inbound);
@@ -220,21 +223,21 @@ pub(crate) async fn run_receiver<T: Send>(
     let mut storing: Option<BoxFuture<'static, Outcome>> = None;
     let mut actions = match opening {
         Some(actions) => actions,
-        None => receiver.handle(receiver::ReceiverEvent::Start, &applier.catalog()),
+        None => receiver.handle(receiver::KdsReceiverEvent::Start, &applier.catalog()),
     };
     let end = loop {
         let mut close = None;
         for action in actions.drain(..) {
             match action {
-                receiver::ReceiverAction::Send(message) => queue.push_back(message),
-                receiver::ReceiverAction::Apply(batch) => storing = Some(applier.apply(batch)),
-                receiver::ReceiverAction::Report(report) => {
-                    if let receiver::ReceiverReport::PendingDeletions { kind, deletions: pending } = &report {
+                receiver::KdsReceiverAction::Send(message) => queue.push_back(message),
+                receiver::KdsReceiverAction::Apply(batch) => storing = Some(applier.apply(batch)),
+                receiver::KdsReceiverAction::Report(report) => {
+                    if let receiver::KdsReceiverReport::PendingDeletions { kind, deletions: pending } = &report {
                         deletions.note(&process(), *kind, pending);
                     }
                     observe(report);
                 }
-                receiver::ReceiverAction::Close(why) => close = Some(why),
+                receiver::KdsReceiverAction::Close(why) => close = Some(why),
             }
         }
         if let Some(why) = close {
@@ -246,8 +249,8 @@ pub(crate) async fn run_receiver<T: Send>(
             stored = stored(&mut storing), if storing.is_some() => {
                 storing = None;
                 match stored {
-                    Ok(refused) => receiver::ReceiverEvent::Stored { refused },
-                    Err(why) => receiver::ReceiverEvent::Failed(why),
+                    Ok(refused) => receiver::KdsReceiverEvent::Stored { refused },
+                    Err(why) => receiver::KdsReceiverEvent::Failed(why),
                 }
             }
             permit = wire.outbound.reserve(), if !queue.is_empty() => {
@@ -259,7 +262,7 @@ pub(crate) async fn run_receiver<T: Send>(
             }
             // Stop reading while the peer does not read its ACKs, so that the queue of ACKs stays bounded.
             response = inbound.next(), if receiver.has_room() && queue.len() < OUTBOUND_QUEUE => match response {
-                Some(Ok(response)) => receiver::ReceiverEvent::Response(response),
+                Some(Ok(response)) => receiver::KdsReceiverEvent::Response(response),
                 Some(Err(status)) => break End::Transport(status),
                 None => break End::PeerClosed,
             },

@@ -57,13 +57,13 @@ mod storing;
 #[cfg(test)]
 mod testing;
 
-pub use auth::TokenAuth;
-pub use claims::StreamClaims;
-pub use client::{ClientConfig, ClientParts, ClientStatus, KdsClient};
+pub use auth::ZoneTokenAuthenticator;
+pub use claims::KdsStreamClaims;
+pub use client::{ClientConfig, KdsClient, KdsClientDependencies, KdsClientStatus};
 pub use deletions::DeletionRegistry;
 pub use metrics::SyncMetrics;
-pub use ports::{ChangesetSink, QuorumMonitor, ResourceSource, SingleNodeQuorum, SinkError, ZoneAuth, ZoneAuthDenied};
-pub use server::{GlobalNodeGroup, KdsServer, ServerConfig, ServerParts};
+pub use ports::{ChangesetSink, ChangesetSinkError, QuorumMonitor, ResourceSource, SingleNodeQuorum, ZoneAuth, ZoneAuthDenied};
+pub use server::{GlobalNodeGroup, KdsServer, KdsServerDependencies, ServerConfig};
 
 /// The `type_url` of a progress marker. A marker says that all changes up to the revision in `system_version_info` were sent before it. It is sent
 /// only to peers that subscribed to it, which Kuma never does.

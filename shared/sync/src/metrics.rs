@@ -14,7 +14,7 @@ pub struct ZoneLabel {
 
 /// The metric labels for a zone and a kind. A text that a peer sent never becomes a label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct KindLabel {
+pub struct KindMetricLabels {
     pub zone_name: String,
     pub resource_type: &'static str,
 }
@@ -25,19 +25,19 @@ pub struct SyncMetrics {
     /// Open streams that carry resources.
     pub active: Family<ZoneLabel, Gauge>,
     /// Responses that were refused in whole or in part, by the peer or here.
-    pub nacks: Family<KindLabel, Counter>,
+    pub nacks: Family<KindMetricLabels, Counter>,
     /// Resources sent, removals included.
-    pub resources_sent: Family<KindLabel, Counter>,
+    pub resources_sent: Family<KindMetricLabels, Counter>,
     /// Resources received, removals included.
-    pub resources_received: Family<KindLabel, Counter>,
+    pub resources_received: Family<KindMetricLabels, Counter>,
     /// Deletions that wait for an operator, because the resources were missing from a peer's first response.
-    pub deletions: Family<KindLabel, Gauge>,
+    pub deletions: Family<KindMetricLabels, Gauge>,
     /// Number of times that the digests of a kind differed between the two ends of a stream.
-    pub differences: Family<KindLabel, Counter>,
+    pub differences: Family<KindMetricLabels, Counter>,
     /// Streams that resumed instead of sending complete sets.
     pub resumed: Counter,
     /// Number of initial responses that were not sent because they exceed the message size that a Kuma peer accepts.
-    pub too_large: Family<KindLabel, Counter>,
+    pub too_large: Family<KindMetricLabels, Counter>,
     /// Number of received resources that named another zone than the one that sent them. The global corrects the zone name in such
     /// resources.
     pub rewrites: Counter,
@@ -109,8 +109,8 @@ impl SyncMetrics {
         }
     }
 
-    pub(crate) fn kind(zone: &str, kind: ursa_model::Kind) -> KindLabel {
-        KindLabel {
+    pub(crate) fn kind(zone: &str, kind: ursa_model::Kind) -> KindMetricLabels {
+        KindMetricLabels {
             zone_name: zone.to_owned(),
             resource_type: kind.name(),
         }

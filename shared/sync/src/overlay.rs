@@ -2,7 +2,7 @@
 //! that a wave has reached get these resources.
 //!
 //! The entries are computed from a catalog without I/O, and encoded once for all zones of a class. Zones get ordinary resources and need not
-//! know about rollouts. Only a wave for a percentage of the proxies needs [`PeerFeatures::ROLLOUT_SHARES`]. Zones without that feature are skipped
+//! know about rollouts. Only a wave for a percentage of the proxies needs [`KdsPeerFeatures::ROLLOUT_SHARES`]. Zones without that feature are skipped
 //! in such a wave. A [`RolloutRecord`] travels with the resources.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -14,13 +14,13 @@ use ursa_model::{
 };
 
 use crate::{
-    mapping::{EncodedKdsResource, MappingContext, PeerClass, SyncRecipient, WireKey, map},
-    peer::PeerFeatures,
+    mapping::{EncodedKdsResource, KdsMappingContext, KdsPeerClass, KdsResourceKey, SyncRecipient, map},
+    peer::KdsPeerFeatures,
     rollout_record::RolloutRecord,
 };
 
 /// The entries that replace the stored ones, by wire name. `None` means that the zone gets no resource of that name.
-pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<EncodedKdsResource>>>;
+pub(crate) type Replacements = BTreeMap<KdsResourceKey, Option<Arc<EncodedKdsResource>>>;
 
 /// The resources that one running rollout sends instead of the stored ones, and the zones that get them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     /// The overlays of all running rollouts.
-    pub(crate) fn all(context: &MappingContext<'_>, class: &PeerClass) -> Vec<Self> {
+    pub(crate) fn all(context: &KdsMappingContext<'_>, class: &KdsPeerClass) -> Vec<Self> {
         let of = |stored: &Arc<Resource>| {
             let (spec, status) = rollout::active(stored)?;
             let (mesh, waves) = (stored.mesh(), spec.first_waves(status.wave));
@@ -62,7 +62,7 @@ impl Overlay {
     /// Per cent of the recipient's proxies that get the changes.
     pub(crate) fn percent_for(&self, recipient: &SyncRecipient) -> u8 {
         let percent = recipient.zone.as_ref().map_or(0, |zone| percent_in(&self.waves, zone));
-        match percent == FULL_PERCENT || recipient.features.contains(PeerFeatures::ROLLOUT_SHARES) {
+        match percent == FULL_PERCENT || recipient.features.contains(KdsPeerFeatures::ROLLOUT_SHARES) {
             true => percent,
             false => 0,
         }
@@ -75,7 +75,7 @@ impl Overlay {
     }
 
     /// Every name that the rollout replaces for some zone.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &WireKey> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &KdsResourceKey> {
         self.by_percent.values().flat_map(BTreeMap::keys)
     }
 
@@ -86,7 +86,7 @@ impl Overlay {
 
 /// Returns the entries to send instead of the stored resource that `change` modifies. If only a percentage of the proxies gets the change,
 /// the stored resource is still sent under another name, for the remaining proxies.
-fn replace(context: &MappingContext<'_>, class: &PeerClass, rollout: &Resource, change: &RolloutChange, percent: u8) -> Replacements {
+fn replace(context: &KdsMappingContext<'_>, class: &KdsPeerClass, rollout: &Resource, change: &RolloutChange, percent: u8) -> Replacements {
     let mesh = rollout.mesh();
     // The new version is as old as its rollout, so a zone can tell whether it comes from a backup.
     let new = change.resource(mesh).map(|new| Resource {

@@ -1,6 +1,6 @@
 //! What is known of the peer: its features, its release line, and the node metadata in which both ends announce them.
 //!
-//! This module reads [`PeerFeatures`] and the [`ReleaseLine`] from the peer's node metadata and gRPC metadata, and builds the metadata to send. An
+//! This module reads [`KdsPeerFeatures`] and the [`ReleaseLine`] from the peer's node metadata and gRPC metadata, and builds the metadata to send. An
 //! extension of Ursa is used only if the peer announced it.
 //!
 //! **Negotiation.** A zone announces features in the gRPC metadata `features` of every call, and in the node metadata of its first requests. A global
@@ -92,9 +92,9 @@ impl UnconfirmedZones {
 
 /// A set of features.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PeerFeatures(u16);
+pub struct KdsPeerFeatures(u16);
 
-impl PeerFeatures {
+impl KdsPeerFeatures {
     /// The peer uses hashed names in both directions.
     pub const HASH_SUFFIX: Self = Self(1);
     /// The peer supports HostnameGenerators that select MeshMultiZoneServices.
@@ -210,8 +210,8 @@ impl ReleaseLine {
 
 /// The features and version that a peer announced in the `Node` of its first request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerInfo {
-    pub features: PeerFeatures,
+pub struct KdsPeerInfo {
+    pub features: KdsPeerFeatures,
     /// `version.kumaCp`, for the ZoneInsight: version, git tag, git commit, build date.
     pub version: [String; 4],
     /// The peer's configuration for display, as JSON. It is empty if it was too long.
@@ -234,7 +234,7 @@ fn cut(text: &str, max: usize) -> String {
     text[..end].to_owned()
 }
 
-impl PeerInfo {
+impl KdsPeerInfo {
     /// Reads node metadata. Never fails: fields that are missing or malformed are left out.
     pub fn of(node: Option<&Node>) -> Self {
         let Some(fields) = node.and_then(|n| n.metadata.as_ref()).map(|m| &m.fields) else {
@@ -242,8 +242,8 @@ impl PeerInfo {
         };
         let text = |name: &str| fields.get(name).and_then(as_str).unwrap_or_default();
         let names = match fields.get("features").and_then(|v| v.kind.as_ref()) {
-            Some(value::Kind::ListValue(list)) => PeerFeatures::from_names(list.values.iter().filter_map(as_str)),
-            _ => PeerFeatures::default(),
+            Some(value::Kind::ListValue(list)) => KdsPeerFeatures::from_names(list.values.iter().filter_map(as_str)),
+            _ => KdsPeerFeatures::default(),
         };
         let kuma_cp = fields
             .get("version")
@@ -272,17 +272,17 @@ impl PeerInfo {
 
     pub fn line(&self) -> ReleaseLine {
         let major_2 = self.version[0].strip_prefix('v').unwrap_or(&self.version[0]).starts_with("2.");
-        if major_2 || self.features.contains(PeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF) {
+        if major_2 || self.features.contains(KdsPeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF) {
             return ReleaseLine::V2;
         }
         // Releases up to 0.4 all report the same version, so only their features tell them apart.
         let reported =
             UrsaRelease::of_control_plane(&self.version[0]).map_or(UrsaRelease::V0_5, |reported| reported.min(UrsaRelease::CURRENT));
         let releases = [
-            (PeerFeatures::CLOSED_GUARDS, reported),
-            (PeerFeatures::REQUEST_RULES, UrsaRelease::V0_4),
-            (PeerFeatures::GATEWAY_ROUTES, UrsaRelease::V0_3),
-            (PeerFeatures::PROGRESS, UrsaRelease::V0_2),
+            (KdsPeerFeatures::CLOSED_GUARDS, reported),
+            (KdsPeerFeatures::REQUEST_RULES, UrsaRelease::V0_4),
+            (KdsPeerFeatures::GATEWAY_ROUTES, UrsaRelease::V0_3),
+            (KdsPeerFeatures::PROGRESS, UrsaRelease::V0_2),
         ];
         let newest = releases.into_iter().find(|(feature, _)| self.features.contains(*feature));
         newest.map_or(ReleaseLine::V3, |(_, release)| ReleaseLine::Ursa(release))
@@ -334,7 +334,7 @@ impl LocalNodeInfo {
             ("buildDate", string("")),
         ]);
         let features = ListValue {
-            values: PeerFeatures::OURS_IN_NODE.names().map(string).collect(),
+            values: KdsPeerFeatures::OURS_IN_NODE.names().map(string).collect(),
         };
         let fields: BTreeMap<String, Value> = [
             ("version".to_owned(), structure(vec![("kumaCp", version)])),
@@ -376,36 +376,40 @@ mod tests {
             version: format!("3.0.0-preview.ursa.{}.0", UrsaRelease::CURRENT),
             config: "{}".into(),
         };
-        let peer = PeerInfo::of(Some(&me.full_node()));
-        assert_eq!(peer.features, PeerFeatures::OURS_IN_NODE);
+        let peer = KdsPeerInfo::of(Some(&me.full_node()));
+        assert_eq!(peer.features, KdsPeerFeatures::OURS_IN_NODE);
         assert_eq!(
             (peer.version[0].as_str(), peer.config.as_str(), peer.instance.as_str()),
             (me.version.as_str(), "{}", "east-1")
         );
         assert_eq!(peer.line(), ReleaseLine::OURS);
-        assert_eq!(PeerInfo::of(Some(&me.bare_node())), PeerInfo::default());
-        assert_eq!(PeerInfo::of(None), PeerInfo::default());
+        assert_eq!(KdsPeerInfo::of(Some(&me.bare_node())), KdsPeerInfo::default());
+        assert_eq!(KdsPeerInfo::of(None), KdsPeerInfo::default());
     }
 
     #[test]
     fn kuma_2_14_zone_is_detected_by_version_or_feature() {
-        let with = |version: &str, features| PeerInfo {
+        let with = |version: &str, features| KdsPeerInfo {
             version: [version.into(), "".into(), "".into(), "".into()],
             features,
-            ..PeerInfo::default()
+            ..KdsPeerInfo::default()
         };
-        assert_eq!(with("2.14.3", PeerFeatures::default()).line(), ReleaseLine::V2);
-        assert_eq!(with("", PeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
-        assert_eq!(with("3.0.0", PeerFeatures::default()).line(), ReleaseLine::V3);
-        let older = [PeerFeatures::PROGRESS, PeerFeatures::GATEWAY_ROUTES, PeerFeatures::REQUEST_RULES];
+        assert_eq!(with("2.14.3", KdsPeerFeatures::default()).line(), ReleaseLine::V2);
+        assert_eq!(with("", KdsPeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
+        assert_eq!(with("3.0.0", KdsPeerFeatures::default()).line(), ReleaseLine::V3);
+        let older = [
+            KdsPeerFeatures::PROGRESS,
+            KdsPeerFeatures::GATEWAY_ROUTES,
+            KdsPeerFeatures::REQUEST_RULES,
+        ];
         let releases = older.map(|feature| with("3.0.0-preview.ursa.0.1.0", feature).line().release());
         assert_eq!(releases, [UrsaRelease::V0_2, UrsaRelease::V0_3, UrsaRelease::V0_4]);
     }
 
     #[test]
     fn unknown_features_are_ignored() {
-        let features = PeerFeatures::from_names(["hash-suffix", "whatever", " ursa-progress"]);
-        assert!(features.contains(PeerFeatures::HASH_SUFFIX) && features.contains(PeerFeatures::PROGRESS));
+        let features = KdsPeerFeatures::from_names(["hash-suffix", "whatever", " ursa-progress"]);
+        assert!(features.contains(KdsPeerFeatures::HASH_SUFFIX) && features.contains(KdsPeerFeatures::PROGRESS));
         assert_eq!(features.names().collect::<Vec<_>>(), ["hash-suffix", "ursa-progress"]);
     }
 }

@@ -6,7 +6,7 @@ use std::{fmt, time::Duration};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use ursa_model::ZoneName;
-use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, ObservedTier, ResourceCatalog, StoreView};
+use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, ObservedStateStore, ResourceCatalog, StoreView};
 
 /// Provides the control plane's durable and in-memory (observed) resources, and a notification for every change. Each clone tracks changes
 /// independently.
@@ -14,13 +14,13 @@ use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, ObservedTier, Resour
 pub struct ResourceSource {
     role: ControlPlaneRole,
     durable: watch::Receiver<StoreView>,
-    observed: ObservedTier,
-    observed_changes: watch::Receiver<ursa_state::ObservedView>,
+    observed: ObservedStateStore,
+    observed_changes: watch::Receiver<ursa_state::ObservedStateView>,
 }
 
 impl ResourceSource {
     /// Creates a source. `durable` must publish a revision before the write that created it returns ([`ChangesetSink::apply`]).
-    pub fn new(role: ControlPlaneRole, durable: watch::Receiver<StoreView>, observed: ObservedTier) -> Self {
+    pub fn new(role: ControlPlaneRole, durable: watch::Receiver<StoreView>, observed: ObservedStateStore) -> Self {
         let observed_changes = observed.subscribe();
         Self {
             role,
@@ -54,7 +54,7 @@ impl ResourceSource {
     }
 
     /// Returns the handle for writing to the observed tier, which holds the resources that are kept only in memory.
-    pub fn observed(&self) -> &ObservedTier {
+    pub fn observed(&self) -> &ObservedStateStore {
         &self.observed
     }
 
@@ -70,7 +70,7 @@ impl ResourceSource {
 
 /// Why a changeset was not stored, or why that is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SinkError {
+pub enum ChangesetSinkError {
     /// The changeset was not stored, or the outcome is unknown. It may be proposed again with the same request id.
     #[error("the store is not available: {0}")]
     Unavailable(String),
@@ -85,11 +85,11 @@ pub enum SinkError {
 /// A place to store what a peer sent.
 pub trait ChangesetSink: Send + Sync + 'static {
     /// Stores a changeset durably. When it returns, the views given to [`ResourceSource`] contain it.
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>>;
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>>;
 
     /// Linearizable read barrier: returns once the views given to [`ResourceSource`] contain every write that was answered before this call. The first
     /// response on a new stream waits for it.
-    fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>>;
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>>;
 }
 
 /// Why a zone's authentication failed. The messages never contain any part of a token.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, kind::rollout::RolloutChange, labels::WritingControlPlane};
-use ursa_state::records::{self, RecordKind, StoredRecord};
+use ursa_state::records::{self, InternalRecordKind, StoredRecord};
 
 /// A running rollout, as its zones know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct RolloutRecord {
 }
 
 impl StoredRecord for RolloutRecord {
-    const KIND: RecordKind = RecordKind::Rollout;
+    const KIND: InternalRecordKind = InternalRecordKind::Rollout;
 }
 
 impl RolloutRecord {

@@ -13,7 +13,7 @@ pub use ursa_backend::keys::KEPT_PREFIX;
 
 /// Which kind of control plane receives the stream: the global or a zone.
 #[derive(Clone, Debug)]
-pub enum ReceiverRole {
+pub enum KdsReceiverRole {
     /// The global, receiving from this zone.
     Global {
         zone: ZoneName,
@@ -24,7 +24,7 @@ pub enum ReceiverRole {
     Zone,
 }
 
-impl ReceiverRole {
+impl KdsReceiverRole {
     /// Returns the grace period of pending deletions. It is longer in a zone, because workloads there depend on the received resources. The
     /// global mostly just displays the resources that it receives.
     pub(crate) fn grace(&self) -> Duration {
@@ -46,7 +46,7 @@ impl ReceiverRole {
     }
 
     /// The key under which a resource of the peer is stored.
-    pub(crate) fn received_key(&self, key: ResourceKey) -> Result<ResourceKey, ursa_model::resource::InvalidKey> {
+    pub(crate) fn received_key(&self, key: ResourceKey) -> Result<ResourceKey, ursa_model::resource::InvalidResourceKey> {
         match self {
             Self::Global { zone, prefix_names: true } => key.renamed(&format!("{zone}.{}", key.name())),
             _ => Ok(key),
@@ -58,7 +58,7 @@ impl ReceiverRole {
     pub(crate) fn receive(
         &self,
         mut incoming: IncomingResource,
-    ) -> Result<Option<(IncomingResource, bool)>, ursa_model::resource::InvalidKey> {
+    ) -> Result<Option<(IncomingResource, bool)>, ursa_model::resource::InvalidResourceKey> {
         match self {
             Self::Zone => Ok(from_global(incoming.key.kind(), &incoming.labels).then_some((incoming, false))),
             Self::Global { zone, .. } => {

@@ -36,7 +36,7 @@ use crate::{
     FULL_SET_TYPE_URL, MAX_MESSAGE_BYTES, PROGRESS_TYPE_URL, RESUMED_TYPE_URL, digest,
     distribution::KdsSnapshot,
     mapping::{EncodedKdsResource, SyncRecipient},
-    peer::{PeerFeatures, PeerInfo},
+    peer::{KdsPeerFeatures, KdsPeerInfo},
     revision,
 };
 
@@ -54,7 +54,7 @@ pub const MAX_ROUNDS: usize = 8;
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// Maximum bytes of resources in one response to an unmodified Kuma peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
 pub const STOCK_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
-/// Maximum number of resources in a [`SenderReport::Refusing`].
+/// Maximum number of resources in a [`KdsSenderReport::Refusing`].
 pub const MAX_REPORTED: usize = 64;
 /// Maximum length of a stored NACK text.
 const MAX_TEXT: usize = 4096;
@@ -63,7 +63,7 @@ const MAX_UNKNOWN: usize = 64;
 
 /// An input of [`KdsSender::handle`].
 #[derive(Clone, Debug)]
-pub enum SenderEvent {
+pub enum KdsSenderEvent {
     /// The peer subscribes to a type, or accepts or refuses a response.
     Request(DeltaDiscoveryRequest),
     /// There is newer content.
@@ -80,14 +80,14 @@ pub enum SenderEvent {
 
 /// An output of [`KdsSender::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum SenderAction {
+pub enum KdsSenderAction {
     Send(DeltaDiscoveryResponse),
-    Report(SenderReport),
+    Report(KdsSenderReport),
 }
 
 /// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SenderReport {
+pub enum KdsSenderReport {
     /// A response is sent, with this many resources and removals.
     Sent { kind: Kind, resources: usize },
     /// The peer accepted a response.
@@ -157,7 +157,7 @@ pub struct KdsSender {
 enum Pace {
     AllAtOnce,
     OneByOne,
-    /// Parts are sent one by one, and the next part is waiting for [`SenderEvent::Room`].
+    /// Parts are sent one by one, and the next part is waiting for [`KdsSenderEvent::Room`].
     Waiting,
 }
 
@@ -172,7 +172,7 @@ struct Progress {
 impl KdsSender {
     pub fn new(config: KdsSenderConfig) -> Self {
         Self {
-            takes_chunks: config.recipient.features.contains(PeerFeatures::PROGRESS),
+            takes_chunks: config.recipient.features.contains(KdsPeerFeatures::PROGRESS),
             config,
             content: None,
             types: BTreeMap::new(),
@@ -206,29 +206,29 @@ impl KdsSender {
         self.pace = Pace::OneByOne;
     }
 
-    /// Whether the sender is waiting for [`SenderEvent::Room`] before it sends more.
+    /// Whether the sender is waiting for [`KdsSenderEvent::Room`] before it sends more.
     pub fn wants_room(&self) -> bool {
         self.pace == Pace::Waiting
     }
 
-    pub fn handle(&mut self, event: SenderEvent) -> Vec<SenderAction> {
+    pub fn handle(&mut self, event: KdsSenderEvent) -> Vec<KdsSenderAction> {
         let mut out = Vec::new();
         match event {
-            SenderEvent::Request(request) => self.on_request(request, &mut out),
-            SenderEvent::Content(content) => {
+            KdsSenderEvent::Request(request) => self.on_request(request, &mut out),
+            KdsSenderEvent::Content(content) => {
                 self.content = Some(Arc::new(content.seen_by(&self.config.recipient)));
                 self.flush(&mut out);
             }
-            SenderEvent::Retry => {
+            KdsSenderEvent::Retry => {
                 self.queue_retries();
                 self.flush(&mut out);
             }
-            SenderEvent::Room if self.wants_room() => {
+            KdsSenderEvent::Room if self.wants_room() => {
                 self.pace = Pace::OneByOne;
                 self.flush(&mut out);
             }
-            SenderEvent::Room => {}
-            SenderEvent::Heartbeat => {
+            KdsSenderEvent::Room => {}
+            KdsSenderEvent::Heartbeat => {
                 self.digests_due = None;
                 if self.progress.as_ref().is_some_and(|p| p.last.is_some() && p.in_flight.is_empty()) {
                     self.dirty = true;
@@ -239,7 +239,7 @@ impl KdsSender {
         out
     }
 
-    /// Whether refused resources are waiting for a retry. If so, the caller should start a backoff timer that produces [`SenderEvent::Retry`].
+    /// Whether refused resources are waiting for a retry. If so, the caller should start a backoff timer that produces [`KdsSenderEvent::Retry`].
     pub fn wants_retry(&self) -> bool {
         self.types
             .values()
@@ -269,7 +269,7 @@ impl KdsSender {
         self.types.get(&kind).map_or(0, |t| t.in_flight.len())
     }
 
-    fn on_request(&mut self, request: DeltaDiscoveryRequest, out: &mut Vec<SenderAction>) {
+    fn on_request(&mut self, request: DeltaDiscoveryRequest, out: &mut Vec<KdsSenderAction>) {
         if request.type_url == PROGRESS_TYPE_URL {
             self.on_progress(&request, out);
             return;
@@ -279,16 +279,16 @@ impl KdsSender {
             // Do not respond. An empty response would make a stock peer delete its resources of this type.
             let type_url: String = request.type_url.chars().take(64).collect();
             if self.unknown.len() < MAX_UNKNOWN && self.unknown.insert(type_url.clone()) {
-                out.push(SenderAction::Report(SenderReport::Unknown { type_url }));
+                out.push(KdsSenderAction::Report(KdsSenderReport::Unknown { type_url }));
             }
             return;
         };
         if request.response_nonce.is_empty() {
-            self.takes_chunks |= PeerInfo::of(request.node.as_ref()).features.contains(PeerFeatures::PROGRESS);
+            self.takes_chunks |= KdsPeerInfo::of(request.node.as_ref()).features.contains(KdsPeerFeatures::PROGRESS);
             match self.types.get_mut(&kind) {
                 Some(state) if self.progress.is_some() => {
                     state.again();
-                    out.push(SenderAction::Report(SenderReport::AskedAgain { kind }));
+                    out.push(KdsSenderAction::Report(KdsSenderReport::AskedAgain { kind }));
                 }
                 Some(_) => {}
                 None => {
@@ -308,7 +308,7 @@ impl KdsSender {
         self.flush(out);
     }
 
-    fn on_progress(&mut self, request: &DeltaDiscoveryRequest, out: &mut Vec<SenderAction>) {
+    fn on_progress(&mut self, request: &DeltaDiscoveryRequest, out: &mut Vec<KdsSenderAction>) {
         self.takes_chunks = true;
         let progress = self.progress.get_or_insert_default();
         if let Ok(nonce) = request.response_nonce.parse::<u64>()
@@ -320,7 +320,7 @@ impl KdsSender {
                 progress.stored = Some(revision);
                 // Report each revision only once. A marker that is sent as a heartbeat has the same revision as the previous marker.
                 if self.stored_up_to.replace(revision) != Some(revision) {
-                    out.push(SenderAction::Report(SenderReport::StoredUpTo(revision)));
+                    out.push(KdsSenderAction::Report(KdsSenderReport::StoredUpTo(revision)));
                 }
             }
             // Fast path: the last flush left nothing to send, so skip the check of each resource type. This matters with a thousand zones.
@@ -331,7 +331,7 @@ impl KdsSender {
         self.flush(out);
     }
 
-    fn on_answer(&mut self, kind: Kind, nonce: u64, error: Option<String>, out: &mut Vec<SenderAction>) {
+    fn on_answer(&mut self, kind: Kind, nonce: u64, error: Option<String>, out: &mut Vec<KdsSenderAction>) {
         let Some(state) = self.types.get_mut(&kind) else { return };
         // A stale nonce is ignored.
         let Some(position) = state.in_flight.iter().position(|f| f.nonce == nonce) else {
@@ -344,7 +344,7 @@ impl KdsSender {
                     state.refused.remove(&entry.name);
                 }
             }
-            out.push(SenderAction::Report(SenderReport::Acked { kind }));
+            out.push(KdsSenderAction::Report(KdsSenderReport::Acked { kind }));
             return;
         };
         let text: String = text.chars().take(MAX_TEXT).collect();
@@ -385,7 +385,7 @@ impl KdsSender {
                 },
             );
         }
-        out.push(SenderAction::Report(SenderReport::Nacked { kind, names, text }));
+        out.push(KdsSenderAction::Report(KdsSenderReport::Nacked { kind, names, text }));
         if let Some(group) = suspect {
             self.split(kind, group);
         }
@@ -413,7 +413,7 @@ impl KdsSender {
         }
     }
 
-    fn flush(&mut self, out: &mut Vec<SenderAction>) {
+    fn flush(&mut self, out: &mut Vec<KdsSenderAction>) {
         self.flushed = false;
         let Some(content) = self.content.clone() else { return };
         let rounds = self.progress.as_ref().map(|p| p.in_flight.len());
@@ -425,7 +425,7 @@ impl KdsSender {
             let revision = revision::format(held.at());
             self.resumed = true;
             let message = self.control(RESUMED_TYPE_URL, revision);
-            out.push(SenderAction::Send(message));
+            out.push(KdsSenderAction::Send(message));
         }
         let kinds: Vec<Kind> = self.types.keys().copied().collect();
         let mut complete = !kinds.is_empty();
@@ -447,17 +447,17 @@ impl KdsSender {
                     }
                     Next::TooLarge(bytes) => {
                         complete = false;
-                        out.push(SenderAction::Report(SenderReport::TooLarge { kind, bytes }));
+                        out.push(KdsSenderAction::Report(KdsSenderReport::TooLarge { kind, bytes }));
                         break;
                     }
                     Next::Response((upserts, removals)) => {
                         let waits = pipelined && state.has_parts() && self.pace == Pace::OneByOne;
                         if state.announces_full_set() {
                             let message = self.control(FULL_SET_TYPE_URL, kind.name().to_owned());
-                            out.push(SenderAction::Send(message));
+                            out.push(KdsSenderAction::Send(message));
                         }
                         let response = self.respond(kind, &content, upserts, removals, out);
-                        out.push(SenderAction::Send(response));
+                        out.push(KdsSenderAction::Send(response));
                         if waits {
                             self.pace = Pace::Waiting;
                             return;
@@ -510,7 +510,7 @@ impl KdsSender {
         content: &KdsSnapshot,
         upserts: Vec<Arc<EncodedKdsResource>>,
         removals: Vec<Arc<str>>,
-        out: &mut Vec<SenderAction>,
+        out: &mut Vec<KdsSenderAction>,
     ) -> DeltaDiscoveryResponse {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
@@ -518,7 +518,7 @@ impl KdsSender {
         if let Some(due) = &mut self.digests_due {
             due.insert(kind);
         }
-        out.push(SenderAction::Report(SenderReport::Sent {
+        out.push(KdsSenderAction::Report(KdsSenderReport::Sent {
             kind,
             resources: upserts.len() + removals.len(),
         }));
@@ -540,7 +540,7 @@ impl KdsSender {
 
     /// Sends the progress marker that ends the current group of responses (a round). Call it when all changes in `content` have been sent,
     /// for all types.
-    fn close_round(&mut self, content: &KdsSnapshot, out: &mut Vec<SenderAction>) {
+    fn close_round(&mut self, content: &KdsSnapshot, out: &mut Vec<KdsSenderAction>) {
         let at = content.at();
         let last = self.progress.as_ref().map(|p| p.last);
         let moved = last.is_some_and(|last| last != Some(at) && (self.config.announce_idle || last.is_none()));
@@ -552,11 +552,11 @@ impl KdsSender {
                 progress.last = Some(at);
                 progress.in_flight.push_back((self.last_nonce, at));
             }
-            out.push(SenderAction::Send(marker));
+            out.push(KdsSenderAction::Send(marker));
         }
         if self.sent_up_to != Some(at) {
             self.sent_up_to = Some(at);
-            out.push(SenderAction::Report(SenderReport::SentUpTo(at)));
+            out.push(KdsSenderAction::Report(KdsSenderReport::SentUpTo(at)));
         }
         // If the peer has acknowledged the last marker and nothing was sent since, it is up to date with this revision too.
         let all = self
@@ -565,7 +565,7 @@ impl KdsSender {
             .is_some_and(|p| p.in_flight.is_empty() && p.last.is_some() && p.stored == p.last);
         if all && !self.dirty && self.stored_up_to != Some(at) {
             self.stored_up_to = Some(at);
-            out.push(SenderAction::Report(SenderReport::StoredUpTo(at)));
+            out.push(KdsSenderAction::Report(KdsSenderReport::StoredUpTo(at)));
         }
     }
 }

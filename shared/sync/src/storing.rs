@@ -12,11 +12,11 @@ use ursa_runtime::{
     backoff::Backoff,
     lease::{Deadline, within},
 };
-use ursa_state::{ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, OpResult, RequestId, WriteOp};
+use ursa_state::{ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, RequestId, WriteOp, WriteOpResult};
 
 use crate::{
     driver::Outcome,
-    ports::{ChangesetSink, SinkError},
+    ports::{ChangesetSink, ChangesetSinkError},
 };
 
 /// Initial and maximum backoff before a changeset is proposed again.
@@ -48,19 +48,19 @@ pub(crate) async fn propose(
     set: &Changeset,
     cancel: &CancellationToken,
     guard: Option<&dyn Guard>,
-) -> Result<ApplyOutcome, SinkError> {
+) -> Result<ApplyOutcome, ChangesetSinkError> {
     let mut backoff = Backoff::new(PROPOSE.0, PROPOSE.1);
     let deadline = Deadline::after(PROPOSE_ALL);
     loop {
         if guard.is_some_and(Guard::lost) {
-            return Err(SinkError::Unavailable(TAKEN_OVER.to_owned()));
+            return Err(ChangesetSinkError::Unavailable(TAKEN_OVER.to_owned()));
         }
         let result = within(PROPOSE_ONCE, sink.apply(set.clone())).await;
         let why = match result {
             Ok(Ok(applied)) => return Ok(applied),
-            Ok(Err(err @ SinkError::Refused(_))) => return Err(err),
-            Ok(Err(err @ (SinkError::Unavailable(_) | SinkError::NoSpace(_)))) => err,
-            Err(late) => SinkError::Unavailable(late.to_string()),
+            Ok(Err(err @ ChangesetSinkError::Refused(_))) => return Err(err),
+            Ok(Err(err @ (ChangesetSinkError::Unavailable(_) | ChangesetSinkError::NoSpace(_)))) => err,
+            Err(late) => ChangesetSinkError::Unavailable(late.to_string()),
         };
         if deadline.has_passed() || !backoff.wait(cancel).await {
             return Err(why);
@@ -70,10 +70,10 @@ pub(crate) async fn propose(
 }
 
 /// Converts an error of the store to the gRPC status that ends the peer's stream.
-pub(crate) fn status(error: &SinkError) -> Status {
+pub(crate) fn status(error: &ChangesetSinkError) -> Status {
     match error {
-        SinkError::NoSpace(_) => Status::resource_exhausted(error.to_string()),
-        SinkError::Unavailable(_) | SinkError::Refused(_) => Status::unavailable(error.to_string()),
+        ChangesetSinkError::NoSpace(_) => Status::resource_exhausted(error.to_string()),
+        ChangesetSinkError::Unavailable(_) | ChangesetSinkError::Refused(_) => Status::unavailable(error.to_string()),
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn store(
             };
             match stored {
                 // Keep the stream open and retry, because reconnecting to another node would not free any space.
-                Err(SinkError::NoSpace(why)) if !cancel.is_cancelled() => {
+                Err(ChangesetSinkError::NoSpace(why)) if !cancel.is_cancelled() => {
                     tracing::warn!(error = why, "cannot store a peer's resources yet");
                 }
                 stored => break stored,
@@ -124,16 +124,16 @@ pub(crate) async fn store(
         let mut ops = set.ops;
         match stored {
             Ok(applied) => refused.extend(ops.iter().zip(&applied.results).filter_map(|(op, result)| match result {
-                OpResult::Refused(why) => Some((op.key().clone(), why.to_string())),
+                WriteOpResult::Refused(why) => Some((op.key().clone(), why.to_string())),
                 _ => None,
             })),
-            Err(SinkError::Refused(why)) if ops.len() == 1 => {
+            Err(ChangesetSinkError::Refused(why)) if ops.len() == 1 => {
                 refused.extend(ops.first().map(|op| (op.key().clone(), why)));
                 if left.is_empty() && global.is_some() {
                     left.push_back(Vec::new());
                 }
             }
-            Err(SinkError::Refused(_)) if ops.len() > 1 => {
+            Err(ChangesetSinkError::Refused(_)) if ops.len() > 1 => {
                 let second = ops.split_off(ops.len() / 2);
                 left.push_front(second);
                 left.push_front(ops);
@@ -151,9 +151,9 @@ async fn guarded(
     set: &mut Changeset,
     cancel: &CancellationToken,
     guard: &dyn Guard,
-) -> Result<ApplyOutcome, SinkError> {
+) -> Result<ApplyOutcome, ChangesetSinkError> {
     for _ in 0..RACES {
-        let condition = guard.op().map_err(SinkError::Unavailable)?;
+        let condition = guard.op().map_err(ChangesetSinkError::Unavailable)?;
         set.id = RequestId(uuid::Uuid::new_v4().as_u128());
         set.mode = ChangesetMode::Guarded;
         set.ops.insert(0, condition);
@@ -168,9 +168,9 @@ async fn guarded(
         }
         barrier(sink, cancel)
             .await
-            .map_err(|status| SinkError::Unavailable(status.message().to_owned()))?;
+            .map_err(|status| ChangesetSinkError::Unavailable(status.message().to_owned()))?;
     }
-    Err(SinkError::Unavailable(
+    Err(ChangesetSinkError::Unavailable(
         "the write's precondition kept failing because of concurrent changes".to_owned(),
     ))
 }
@@ -196,34 +196,34 @@ pub(crate) async fn barrier(sink: &dyn ChangesetSink, cancel: &CancellationToken
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{MemoryTiers, key, put_op};
+    use crate::testing::{InMemoryResourceStores, key, put_op};
     use futures::{FutureExt, future::BoxFuture};
     use serde_json::json;
     use ursa_model::{Kind, Labels};
     use ursa_state::{ControlPlaneRole, HistoryId};
 
     /// A sink that accepts at most three ops at once, and never the one named `big`.
-    struct Picky(MemoryTiers);
+    struct Picky(InMemoryResourceStores);
 
     impl ChangesetSink for Picky {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
             let bad = set.ops.len() > 3 || set.ops.iter().any(|op| op.key().name() == "big");
             let result = if bad {
-                Err(SinkError::Refused("too large".into()))
+                Err(ChangesetSinkError::Refused("too large".into()))
             } else {
                 Ok(self.0.change(set))
             };
             futures::future::ready(result).boxed()
         }
 
-        fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+        fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
             futures::future::ready(Ok(())).boxed()
         }
     }
 
     #[tokio::test]
     async fn oversized_batch_is_split_and_only_the_large_op_rejected() {
-        let sink = Picky(MemoryTiers::new(ControlPlaneRole::Zone, 1));
+        let sink = Picky(InMemoryResourceStores::new(ControlPlaneRole::Zone, 1));
         let names = ["a", "b", "c", "d", "e", "f", "big"];
         let op = |name: &&str| put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}));
         let global = GlobalRevision {
@@ -240,23 +240,23 @@ mod tests {
     }
 
     /// A sink that refuses this many proposals for lack of space.
-    struct Full(MemoryTiers, std::sync::atomic::AtomicU32);
+    struct Full(InMemoryResourceStores, std::sync::atomic::AtomicU32);
 
     impl ChangesetSink for Full {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
             let left = self
                 .1
                 .fetch_update(std::sync::atomic::Ordering::SeqCst, std::sync::atomic::Ordering::SeqCst, |left| {
                     left.checked_sub(1)
                 });
             let result = match left {
-                Ok(_) => Err(SinkError::NoSpace("the disk is full".to_owned())),
+                Ok(_) => Err(ChangesetSinkError::NoSpace("the disk is full".to_owned())),
                 Err(_) => Ok(self.0.change(set)),
             };
             futures::future::ready(result).boxed()
         }
 
-        fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+        fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
             futures::future::ready(Ok(())).boxed()
         }
     }
@@ -264,7 +264,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn full_store_is_retried_longer_than_an_unavailable_one() {
         let start = tokio::time::Instant::now();
-        let sink = Full(MemoryTiers::new(ControlPlaneRole::Global, 1), 100.into());
+        let sink = Full(InMemoryResourceStores::new(ControlPlaneRole::Global, 1), 100.into());
         let outcome = store(&sink, vec![piece("a")], None, "", &CancellationToken::new(), None).await;
         assert_eq!(outcome.unwrap(), []);
         assert_eq!(meshes(&sink.0), ["a"]);
@@ -273,7 +273,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_write_to_a_full_store_gives_resource_exhausted() {
-        let sink = Full(MemoryTiers::new(ControlPlaneRole::Global, 1), u32::MAX.into());
+        let sink = Full(InMemoryResourceStores::new(ControlPlaneRole::Global, 1), u32::MAX.into());
         let set = changeset(piece("a"), "");
         let refused = propose(&sink, &set, &CancellationToken::new(), None).await.unwrap_err();
         assert_eq!(status(&refused).code(), tonic::Code::ResourceExhausted);
@@ -283,21 +283,21 @@ mod tests {
     }
 
     /// A sink that cancels the token during the first write, to simulate that a newer stream takes over.
-    struct Losing(MemoryTiers, CancellationToken);
+    struct Losing(InMemoryResourceStores, CancellationToken);
 
     impl ChangesetSink for Losing {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
             self.1.cancel();
             futures::future::ready(Ok(self.0.change(set))).boxed()
         }
 
-        fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+        fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
             futures::future::ready(Ok(())).boxed()
         }
     }
 
     /// A guard whose precondition is that a Mesh has a certain version.
-    struct OfMesh<'a>(&'a MemoryTiers, &'a CancellationToken);
+    struct OfMesh<'a>(&'a InMemoryResourceStores, &'a CancellationToken);
 
     impl Guard for OfMesh<'_> {
         fn lost(&self) -> bool {
@@ -324,15 +324,15 @@ mod tests {
         vec![put_op(key(Kind::Mesh, "", name), Labels::new(), json!({}))]
     }
 
-    fn meshes(memory: &MemoryTiers) -> Vec<String> {
+    fn meshes(memory: &InMemoryResourceStores) -> Vec<String> {
         memory.view().list(Kind::Mesh).map(|m| m.name().to_owned()).collect()
     }
 
     /// A sink that changes the guard's mesh while the first changeset is on its way.
-    struct Racing(MemoryTiers, std::sync::atomic::AtomicBool, Labels);
+    struct Racing(InMemoryResourceStores, std::sync::atomic::AtomicBool, Labels);
 
     impl ChangesetSink for Racing {
-        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+        fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
             if !self.1.swap(true, std::sync::atomic::Ordering::SeqCst) {
                 self.0
                     .ops(vec![put_op(key(Kind::Mesh, "", "guard"), self.2.clone(), json!({"other": 1}))]);
@@ -340,7 +340,7 @@ mod tests {
             futures::future::ready(Ok(self.0.change(set))).boxed()
         }
 
-        fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+        fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
             futures::future::ready(Ok(())).boxed()
         }
     }
@@ -349,7 +349,7 @@ mod tests {
     async fn late_changeset_commits_only_if_its_condition_still_holds() {
         let (never, cancel) = (CancellationToken::new(), CancellationToken::new());
         for (labels, lands) in [(Labels::new(), true), (crate::testing::labels_of(&[("taken", "yes")]), false)] {
-            let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+            let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
             memory.ops(piece("guard"));
             let sink = Racing(memory.clone(), false.into(), labels);
             let bad = WriteOp::Put(ursa_state::PutOp {
@@ -367,7 +367,10 @@ mod tests {
                 assert_eq!(refused[0].0.name(), "orphan");
                 assert_eq!(meshes(&memory), ["a", "b", "guard"]);
             } else {
-                assert_eq!(outcome.unwrap_err(), SinkError::Unavailable(TAKEN_OVER.to_owned()).to_string());
+                assert_eq!(
+                    outcome.unwrap_err(),
+                    ChangesetSinkError::Unavailable(TAKEN_OVER.to_owned()).to_string()
+                );
                 assert_eq!(meshes(&memory), ["guard"]);
             }
         }
@@ -376,7 +379,7 @@ mod tests {
     #[tokio::test]
     async fn stream_that_lost_its_claim_proposes_nothing_more() {
         let lost = CancellationToken::new();
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
         memory.ops(piece("guard"));
         let sink = Losing(memory.clone(), lost.clone());
         let cancel = CancellationToken::new();

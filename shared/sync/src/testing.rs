@@ -11,17 +11,17 @@ use serde_json::Value;
 use tokio::sync::{RwLock, watch};
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp, labels};
 use ursa_state::{
-    ApplyOutcome, Changeset, ChangesetMode, ControlPlaneRole, GlobalRevision, HistoryId, ObservedTier, PutOp, RequestId, ResourceCatalog,
-    StoreCommand, StoreState, StoreView, WriteOp,
+    ApplyOutcome, Changeset, ChangesetMode, ControlPlaneRole, GlobalRevision, HistoryId, ObservedStateStore, PutOp, RequestId,
+    ResourceCatalog, StoreCommand, StoreState, StoreView, WriteOp,
 };
 
 /// Both tiers of one control plane.
 #[derive(Clone)]
-pub struct MemoryTiers {
+pub struct InMemoryResourceStores {
     pub role: ControlPlaneRole,
     state: Arc<Mutex<(StoreState, u64)>>,
     views: watch::Sender<StoreView>,
-    pub observed: ObservedTier,
+    pub observed: ObservedStateStore,
     /// A lock that pauses the store. Nothing is stored while a test holds it for writing.
     pub gate: Arc<RwLock<()>>,
     pub failing: Arc<AtomicBool>,
@@ -62,7 +62,7 @@ pub fn each(ops: Vec<WriteOp>, global: Option<GlobalRevision>) -> Changeset {
     }
 }
 
-impl MemoryTiers {
+impl InMemoryResourceStores {
     pub fn new(role: ControlPlaneRole, history: u128) -> Self {
         let mut state = StoreState::default();
         state.apply(
@@ -76,7 +76,7 @@ impl MemoryTiers {
             role,
             state: Arc::new(Mutex::new((state, 1))),
             views,
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             gate: Arc::default(),
             failing: Arc::default(),
         }

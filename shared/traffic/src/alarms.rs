@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cause::{self, AffectedEdge, ChangedEdgeCounts, ConfigChange, SuspectedCause};
 use crate::counts::CallCounts;
-use crate::detector::{AlarmKind, EdgeHealth, TroubleLevel};
+use crate::detector::{AlarmKind, AnomalyLevel, EdgeHealth};
 use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
 use crate::findings::{DegradationReport, DegradedEdge};
 use crate::ledger::TrafficWindow;
@@ -380,7 +380,7 @@ fn alarm((mesh, service, what): AlarmKey, members: &[usize], edges: &[&DegradedE
         callers.insert(&noticed.edge.from);
         let calls = number(noticed.counts.calls()).max(1.0);
         for trouble in noticed.troubles.iter().filter(|trouble| trouble.kind == what) {
-            certain |= trouble.level == TroubleLevel::Alarm;
+            certain |= trouble.level == AnomalyLevel::Alarm;
             since = since.min(trouble.since);
             recovering = recovering.min(trouble.recovering);
             usual += calls * trouble.usual;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::LatencyHistogram;
-use crate::outside::{MAX_HOSTS, OutsideHost, OutsideProtocol};
+use crate::outside::{DetectedPassthroughProtocol, MAX_HOSTS, PassthroughHostTraffic};
 use crate::reason::Reason;
 
 /// Maximum number of destination zones that are counted per edge. Request attempts to further zones are not counted.
@@ -90,7 +90,7 @@ pub struct CallCounts {
     pub instances: BTreeMap<String, u64>,
     /// The called hosts. Set only for calls to addresses outside of the mesh.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<OutsideHost>,
+    pub hosts: Vec<PassthroughHostTraffic>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -99,8 +99,8 @@ pub(crate) fn is_zero(number: &u64) -> bool {
 }
 
 /// Counts the connections that the sidecar has let through to a host.
-impl From<&OutsideHost> for CallCounts {
-    fn from(host: &OutsideHost) -> Self {
+impl From<&PassthroughHostTraffic> for CallCounts {
+    fn from(host: &PassthroughHostTraffic) -> Self {
         let mut counts = Self {
             connections: host.connections.saturating_sub(host.blocked),
             connect_failures: host.failed,
@@ -179,7 +179,7 @@ impl CallCounts {
         let host = self
             .hosts
             .iter()
-            .find(|host| host.protocol != OutsideProtocol::Http && host.to_string() == name);
+            .find(|host| host.protocol != DetectedPassthroughProtocol::Http && host.to_string() == name);
         host.map(Self::from).unwrap_or_default()
     }
 
@@ -232,7 +232,7 @@ impl CallCounts {
     /// Validates counts received from another process. A name of a zone or an instance has at most 63 bytes.
     pub fn is_valid(&self) -> bool {
         let has_room = self.zones.len() <= MAX_ZONES && self.reasons.len() <= MAX_REASONS + 1 && self.instances.len() <= MAX_INSTANCES;
-        let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(OutsideHost::is_valid);
+        let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(PassthroughHostTraffic::is_valid);
         self.latency.is_valid()
             && has_valid_hosts
             && has_room

@@ -1,6 +1,6 @@
 //! Detects that an edge has more failed, refused or slow calls than usual.
 //!
-//! Input: the counts of every 10 s. Output: [`EdgeTrouble`]s with their start times. The test is a sequential likelihood ratio (CUSUM): each step is
+//! Input: the counts of every 10 s. Output: [`EdgeAnomaly`]s with their start times. The test is a sequential likelihood ratio (CUSUM): each step is
 //! evidence for either the usual share of bad calls or a raised share. Evidence is summed, never below zero, until it passes a threshold.
 //!
 //! ```text
@@ -91,7 +91,7 @@ pub enum AlarmKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum TroubleLevel {
+pub enum AnomalyLevel {
     /// A possible problem, which only the GUI shows. Expect three false notices a day per 1,000 edges.
     Notice,
     /// A likely problem, which is sent to people. Expect one false alarm in ten days per 1,000 edges.
@@ -116,7 +116,7 @@ pub struct DetectorSample {
 
 /// The mean shares of bad calls in a mesh. Edges with few calls are compared with them.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct MeanShares {
+pub struct MeanBadCallRatios {
     pub failed: f64,
     pub refused: f64,
     pub slow: f64,
@@ -125,9 +125,9 @@ pub struct MeanShares {
 /// A detected problem: an edge has more failed, refused or slow calls than usual.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct EdgeTrouble {
+pub struct EdgeAnomaly {
     pub kind: AlarmKind,
-    pub level: TroubleLevel,
+    pub level: AnomalyLevel,
     /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
     /// The share of bad calls that the tests expect, from 0 to 1. It is an estimate, which also depends on the rest of the mesh.
@@ -210,7 +210,7 @@ struct Test {
     /// Start time of the first step with evidence of trouble. `counted` sums the calls since then.
     since: u64,
     counted: Tally,
-    level: Option<TroubleLevel>,
+    level: Option<AnomalyLevel>,
     /// Evidence of recovery. `well_since` is when that evidence began.
     well: f64,
     well_since: u64,
@@ -252,7 +252,7 @@ impl AnomalyDetector {
     }
 
     /// Adds the counts of the `seconds` before `now`. Call it even without calls: a notice ends after five idle minutes.
-    pub fn count(&mut self, now: u64, seconds: u64, counts: &CallCounts, usual: &MeanShares) {
+    pub fn count(&mut self, now: u64, seconds: u64, counts: &CallCounts, usual: &MeanBadCallRatios) {
         if self.tests.iter().all(|test| test.kind != AlarmKind::Slow || test.evidence <= 0.0) {
             self.p95_before = self.latency.usual();
         }
@@ -280,7 +280,7 @@ impl AnomalyDetector {
         }
         let step = self.step(0, seconds, counts);
         for test in &mut self.tests {
-            let (tally, mean) = test.kind.tally(&step, &MeanShares::default());
+            let (tally, mean) = test.kind.tally(&step, &MeanBadCallRatios::default());
             if tally.calls > 0 {
                 test.learn(seconds, tally, mean);
             }
@@ -314,7 +314,7 @@ impl AnomalyDetector {
     }
 
     /// Like [`AnomalyDetector::count`], for a caller that has already classified the slow calls.
-    pub fn take(&mut self, step: &DetectorSample, usual: &MeanShares) {
+    pub fn take(&mut self, step: &DetectorSample, usual: &MeanBadCallRatios) {
         if step.seconds > LONGEST_STEP {
             return;
         }
@@ -334,7 +334,7 @@ impl AnomalyDetector {
     }
 
     /// The current troubles, at most one of each kind.
-    pub fn troubles(&self) -> impl Iterator<Item = EdgeTrouble> {
+    pub fn troubles(&self) -> impl Iterator<Item = EdgeAnomaly> {
         self.tests.iter().filter_map(Test::trouble)
     }
 
@@ -353,7 +353,7 @@ impl AnomalyDetector {
     }
 }
 
-impl MeanShares {
+impl MeanBadCallRatios {
     /// Computes the mean shares of bad calls over the history of these edges. Recompute them every few minutes.
     pub fn of<'a>(watches: impl IntoIterator<Item = &'a AnomalyDetector>) -> Self {
         let start = Self::default();
@@ -372,7 +372,7 @@ impl MeanShares {
 }
 
 /// The shares assumed for a mesh without history.
-impl Default for MeanShares {
+impl Default for MeanBadCallRatios {
     fn default() -> Self {
         Self {
             failed: 0.005,
@@ -412,7 +412,7 @@ impl Tally {
 
 impl AlarmKind {
     /// Returns the step's tally for this kind of trouble, and the mesh's mean share of such bad calls.
-    fn tally(self, step: &DetectorSample, usual: &MeanShares) -> (Tally, f64) {
+    fn tally(self, step: &DetectorSample, usual: &MeanBadCallRatios) -> (Tally, f64) {
         match self {
             Self::Failed => (Tally::new(step.failed, step.calls), usual.failed),
             Self::Refused => (Tally::new(step.refused, step.calls), usual.refused),
@@ -457,7 +457,7 @@ impl Test {
 
     fn take(&mut self, begin: u64, seconds: u64, step: Tally, mean: f64) {
         if step.calls == 0 {
-            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS && self.level < Some(TroubleLevel::Alarm) {
+            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS && self.level < Some(AnomalyLevel::Alarm) {
                 self.end();
             }
             return;
@@ -491,8 +491,8 @@ impl Test {
         }
         let level = match self.evidence {
             _ if self.counted.bad < MIN_BAD_CALLS => None,
-            evidence if evidence > ALARM && self.counted.share(0.0, 0.0) >= NEAR * bad => Some(TroubleLevel::Alarm),
-            evidence if evidence > NOTICE => Some(TroubleLevel::Notice),
+            evidence if evidence > ALARM && self.counted.share(0.0, 0.0) >= NEAR * bad => Some(AnomalyLevel::Alarm),
+            evidence if evidence > NOTICE => Some(AnomalyLevel::Notice),
             _ => None,
         };
         self.level = self.level.max(level);
@@ -515,13 +515,13 @@ impl Test {
     }
 
     fn is_failing(&self) -> bool {
-        self.kind == AlarmKind::Failed && self.level == Some(TroubleLevel::Alarm)
+        self.kind == AlarmKind::Failed && self.level == Some(AnomalyLevel::Alarm)
     }
 
     /// Whether the baseline may learn now. It pauses during an alarm. For slow and refused calls, it goes on if the alarm lasts long or
     /// the history is too short to trust.
     fn learns(&self, now: u64) -> bool {
-        !self.is_failing() && (self.level < Some(TroubleLevel::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS)
+        !self.is_failing() && (self.level < Some(AnomalyLevel::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS)
     }
 
     fn learn(&mut self, seconds: u64, step: Tally, mean: f64) {
@@ -557,8 +557,8 @@ impl Test {
         Some(self.baseline_sum()).filter(|sum| sum.calls > 0).map(|sum| sum.share(0.0, 0.0))
     }
 
-    fn trouble(&self) -> Option<EdgeTrouble> {
-        Some(EdgeTrouble {
+    fn trouble(&self) -> Option<EdgeAnomaly> {
+        Some(EdgeAnomaly {
             kind: self.kind,
             level: self.level?,
             since: self.since,

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use crate::cause::{ChangeId, ChangedEdgeCounts};
 use crate::counts::CallCounts;
 use crate::deploys::WorkloadDeploy;
-use crate::detector::{AlarmKind, EdgeHealth, EdgeTrouble};
+use crate::detector::{AlarmKind, EdgeAnomaly, EdgeHealth};
 use crate::edge::{CalledServicePort, TrafficEdge, names};
 use crate::intercepted::InterceptedRequests;
-use crate::verdict::HealthProof;
+use crate::verdict::HealthEvidence;
 
 /// A zone's report of degraded edges and of the changes that may explain them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct EndedAlarm {
     /// The end, in seconds since 1970.
     pub at: u64,
     /// `None` if nothing has shown that the calls are good again.
-    pub proof: Option<HealthProof>,
+    pub proof: Option<HealthEvidence>,
 }
 
 /// A user's decision that the calls to a service are usual as they are.
@@ -89,7 +89,7 @@ pub struct FailingEdge {
 pub struct DegradedEdge {
     #[serde(flatten)]
     pub edge: TrafficEdge,
-    pub troubles: Vec<EdgeTrouble>,
+    pub troubles: Vec<EdgeAnomaly>,
     pub health: EdgeHealth,
     /// The edge's baseline 95th percentile, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]

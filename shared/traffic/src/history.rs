@@ -14,7 +14,7 @@ use crate::counts::{AttemptCounts, CallCounts};
 use crate::edge::TrafficEdge;
 use crate::latency::LatencyHistogram;
 use crate::ledger::{EdgeTraffic, MAX_EDGES, MAX_IDENTITIES, TrafficWindow};
-use crate::outside::OutsideHost;
+use crate::outside::PassthroughHostTraffic;
 use crate::picture::TrafficQuery;
 use crate::reason::Reason;
 
@@ -31,12 +31,12 @@ const FROM_MINUTES: u64 = 6 * 3600;
 /// The time resolution of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum HistoryResolution {
+pub enum TrafficHistoryResolution {
     Minutes = b'm',
     Hours = b'h',
 }
 
-impl HistoryResolution {
+impl TrafficHistoryResolution {
     pub const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
 
     /// Seconds that one row covers.
@@ -63,13 +63,13 @@ impl HistoryResolution {
 
 /// Where a row is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HistoryRowKey {
-    pub tier: HistoryResolution,
+pub struct TrafficHistoryRowKey {
+    pub tier: TrafficHistoryResolution,
     pub shard: u8,
     pub begin: u64,
 }
 
-impl HistoryRowKey {
+impl TrafficHistoryRowKey {
     pub fn bytes(self) -> Vec<u8> {
         [&[self.tier as u8, self.shard][..], &self.begin.to_be_bytes()].concat()
     }
@@ -77,7 +77,7 @@ impl HistoryRowKey {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let ([tier, shard], begin) = bytes.split_first_chunk()?;
         Some(Self {
-            tier: HistoryResolution::ALL.into_iter().find(|known| *known as u8 == *tier)?,
+            tier: TrafficHistoryResolution::ALL.into_iter().find(|known| *known as u8 == *tier)?,
             shard: *shard,
             begin: u64::from_be_bytes(begin.try_into().ok()?),
         })
@@ -175,7 +175,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<EdgeTraffic>> {
     let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
     let (outcomes, rest): (Vec<OutcomeRecord>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut outcomes = outcomes.into_iter();
-    let (hosts, rest): (Vec<Vec<OutsideHost>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+    let (hosts, rest): (Vec<Vec<PassthroughHostTraffic>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut hosts = hosts.into_iter();
     let mut retries = postcard::from_bytes::<Vec<u64>>(rest).unwrap_or_default().into_iter();
     let flow = |record: Record<'_>| {
@@ -205,13 +205,15 @@ pub fn decode(value: &[u8]) -> Option<Vec<EdgeTraffic>> {
 }
 
 /// Groups the per-minute traffic of edges by database row. Returns the sums to add to each minute row and each hour row.
-pub fn rows(minutes: Vec<(u64, EdgeTraffic)>) -> BTreeMap<HistoryRowKey, TrafficSums> {
-    let mut rows: BTreeMap<HistoryRowKey, TrafficSums> = BTreeMap::new();
+pub fn rows(minutes: Vec<(u64, EdgeTraffic)>) -> BTreeMap<TrafficHistoryRowKey, TrafficSums> {
+    let mut rows: BTreeMap<TrafficHistoryRowKey, TrafficSums> = BTreeMap::new();
     for (minute, flow) in minutes {
         let shard = shard(&flow.edge.to.name);
-        for tier in HistoryResolution::ALL {
+        for tier in TrafficHistoryResolution::ALL {
             let begin = tier.begin(minute);
-            rows.entry(HistoryRowKey { tier, shard, begin }).or_default().add(flow.clone());
+            rows.entry(TrafficHistoryRowKey { tier, shard, begin })
+                .or_default()
+                .add(flow.clone());
         }
     }
     rows
@@ -219,24 +221,24 @@ pub fn rows(minutes: Vec<(u64, EdgeTraffic)>) -> BTreeMap<HistoryRowKey, Traffic
 
 /// Accumulates the result of a query from rows.
 #[derive(Debug)]
-pub struct HistoryAccumulator {
+pub struct TrafficHistoryAccumulator {
     query: TrafficQuery,
     /// The end of the window.
     until: u64,
     /// The tier to read.
-    pub tier: HistoryResolution,
+    pub tier: TrafficHistoryResolution,
     /// The start time of the first row to read. The queried period is extended to whole rows, or to whole steps if the query has a step.
     pub from: u64,
     sums: TrafficSums,
     steps: BTreeMap<u64, CallCounts>,
 }
 
-impl HistoryAccumulator {
+impl TrafficHistoryAccumulator {
     pub fn new(query: TrafficQuery, now: u64) -> Self {
         let tier = match query.step {
-            Some(step) if step.is_multiple_of(HistoryResolution::Hours.length()) => HistoryResolution::Hours,
-            None if query.window > FROM_MINUTES => HistoryResolution::Hours,
-            _ => HistoryResolution::Minutes,
+            Some(step) if step.is_multiple_of(TrafficHistoryResolution::Hours.length()) => TrafficHistoryResolution::Hours,
+            None if query.window > FROM_MINUTES => TrafficHistoryResolution::Hours,
+            _ => TrafficHistoryResolution::Minutes,
         };
         // Round the end of a past window down to a whole row.
         let until = query.ago.map_or(now, |ago| tier.begin(now.saturating_sub(ago)));
@@ -354,9 +356,12 @@ mod tests {
         let stored = [&[1][..], &lz4_flex::compress_prepend_size(&with_outcomes)].concat();
         assert_eq!(decode(&stored), Some(vec![full.clone()]));
         let rows = rows(vec![(HOUR + 60, full)]);
-        let (key, sums) = rows.iter().find(|(key, _)| key.tier == HistoryResolution::Minutes).unwrap();
+        let (key, sums) = rows.iter().find(|(key, _)| key.tier == TrafficHistoryResolution::Minutes).unwrap();
         assert_eq!(key.bytes(), [b'm', 9, 0, 0, 0, 0, 0x6b, 0x49, 0xd2, 0x3c]);
-        assert_eq!((HistoryRowKey::parse(&key.bytes()), sums.encode()), (Some(*key), stored.clone()));
+        assert_eq!(
+            (TrafficHistoryRowKey::parse(&key.bytes()), sums.encode()),
+            (Some(*key), stored.clone())
+        );
         for damaged in [&stored[..stored.len() - 1], &stored[1..], &[]] {
             assert_eq!(decode(damaged), None);
         }
@@ -364,7 +369,7 @@ mod tests {
 
     fn read(query: TrafficQuery, now: u64) -> TrafficWindow {
         let minutes = (0..150).flat_map(|minute| [flow("shop", 1), flow("bank", 10)].map(|flow| (HOUR + 60 * minute, flow)));
-        let mut reading = HistoryAccumulator::new(query, now);
+        let mut reading = TrafficHistoryAccumulator::new(query, now);
         for (key, sums) in rows(minutes.collect()) {
             if key.tier == reading.tier && reading.shards().contains(&key.shard) {
                 decode(&sums.encode())

@@ -15,14 +15,14 @@ use crate::findings::DegradationReport;
 use crate::handshakes::FailedHandshakes;
 use crate::intercepted::Interceptions;
 use crate::outcome::{INBOUND, PASSTHROUGH};
-use crate::outside::OutsideProtocol;
+use crate::outside::DetectedPassthroughProtocol;
 use crate::report::{OTHERS, TrafficReport};
 
 mod exact;
 mod totals;
 
-pub use exact::ReportCoverage;
-pub use totals::EdgeTotal;
+pub use exact::TrafficReportCoverage;
+pub use totals::CumulativeEdgeCounts;
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
@@ -45,7 +45,7 @@ const SILENT: u64 = 30;
 
 /// An edge's counts for one time interval, which starts at `begin`.
 #[derive(Debug)]
-pub struct IntervalCounts {
+pub struct EdgeIntervalCounts {
     pub begin: u64,
     pub counts: CallCounts,
 }
@@ -54,7 +54,7 @@ pub struct IntervalCounts {
 #[derive(Clone, Copy, Debug)]
 pub struct RecentEdgeCounts<'a> {
     /// The steps of the last two minutes that had calls, oldest first.
-    pub steps: &'a VecDeque<IntervalCounts>,
+    pub steps: &'a VecDeque<EdgeIntervalCounts>,
     /// Counts since the edge's first report.
     pub total: &'a CallCounts,
 }
@@ -74,8 +74,8 @@ struct Series {
     identities: BTreeSet<String>,
     /// Counts since the last [`TrafficCounters::drain`].
     new: CallCounts,
-    recent: VecDeque<IntervalCounts>,
-    unsaved: VecDeque<IntervalCounts>,
+    recent: VecDeque<EdgeIntervalCounts>,
+    unsaved: VecDeque<EdgeIntervalCounts>,
     timing: exact::Timing,
 }
 
@@ -151,7 +151,7 @@ pub struct EdgeTraffic {
     pub seconds: Option<u64>,
     /// The part of the window that the caller's proxies have reported. Set only in an exact window that ends now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reported: Option<ReportCoverage>,
+    pub reported: Option<TrafficReportCoverage>,
 }
 
 /// The proxy that sends a report, as the control plane knows it.
@@ -166,12 +166,12 @@ pub struct ReportingProxy {
     pub has_outcomes: bool,
 }
 
-fn record(steps: &mut VecDeque<IntervalCounts>, length: u64, kept: u64, now: u64, counts: &CallCounts) {
+fn record(steps: &mut VecDeque<EdgeIntervalCounts>, length: u64, kept: u64, now: u64, counts: &CallCounts) {
     let begin = now - now % length;
     // If the clock was set back, add to the newest step instead of creating a duplicate.
     match steps.back_mut().filter(|step| step.begin >= begin) {
         Some(step) => step.counts.add(counts),
-        None => steps.push_back(IntervalCounts {
+        None => steps.push_back(EdgeIntervalCounts {
             begin,
             counts: counts.clone(),
         }),
@@ -260,7 +260,7 @@ impl TrafficCounters {
                 .counts
                 .hosts
                 .iter()
-                .filter(|host| host.protocol != OutsideProtocol::Http && !host.is_others())
+                .filter(|host| host.protocol != DetectedPassthroughProtocol::Http && !host.is_others())
             {
                 self.count_host(now, edge_to(CalledServicePort::host(host.to_string())), &host.into());
             }

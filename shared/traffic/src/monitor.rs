@@ -9,19 +9,19 @@ use std::sync::Arc;
 use crate::cause::{ChangeId, ChangedEdgeCounts};
 use crate::counts::CallCounts;
 use crate::deploys::DeployTracker;
-use crate::detector::{AlarmKind, AnomalyDetector, EdgeHealth, EdgeTrouble, MeanShares, TroubleLevel};
+use crate::detector::{AlarmKind, AnomalyDetector, AnomalyLevel, EdgeAnomaly, EdgeHealth, MeanBadCallRatios};
 use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
 use crate::findings::{BaselineAcceptance, CallerRecord, ChangeImpact, DegradationReport, DegradedEdge, FailingEdge};
 use crate::ledger::TrafficCounters;
 use crate::outage::{self, EdgeOutage, OutageBaseline};
 use crate::reason::Reason;
-use crate::verdict::HealthProof;
+use crate::verdict::HealthEvidence;
 
 mod endings;
 #[cfg(test)]
 mod tests;
 
-pub use endings::AlarmMemory;
+pub use endings::PersistedAlarmState;
 use endings::{AcceptedRefusals, End, LastCalls};
 
 /// Seconds between two calls of `TrafficMonitor::observe`.
@@ -57,12 +57,12 @@ pub struct TrafficMonitor {
     /// The edges that are not watched, because a user has accepted that their calls are refused.
     accepted_refusals: HashMap<Arc<TrafficEdge>, AcceptedRefusals>,
     pub deploys: DeployTracker,
-    means: HashMap<String, MeanShares>,
+    means: HashMap<String, MeanBadCallRatios>,
     means_at: u64,
     changes: VecDeque<Change>,
     touches: usize,
     looked: u64,
-    /// The time of the first check, also of an earlier process whose [`AlarmMemory`] was restored.
+    /// The time of the first check, also of an earlier process whose [`PersistedAlarmState`] was restored.
     since: Option<u64>,
 }
 
@@ -147,7 +147,7 @@ impl TrafficMonitor {
             }
             self.means = meshes
                 .into_iter()
-                .map(|(mesh, watches)| (mesh.to_owned(), MeanShares::of(watches)))
+                .map(|(mesh, watches)| (mesh.to_owned(), MeanBadCallRatios::of(watches)))
                 .collect();
         }
         let mut before = std::mem::take(&mut self.watches);
@@ -163,13 +163,13 @@ impl TrafficMonitor {
                     let failing = |watch: &AnomalyDetector| {
                         watch
                             .troubles()
-                            .find(|one| (one.kind, one.level) == (AlarmKind::Failed, TroubleLevel::Alarm))
+                            .find(|one| (one.kind, one.level) == (AlarmKind::Failed, AnomalyLevel::Alarm))
                     };
                     let alarm = failing(&watch);
                     watch.count(now, seconds, &counts, &mean);
-                    if let Some(EdgeTrouble { kind, usual, .. }) = alarm.filter(|_| failing(&watch).is_none()) {
+                    if let Some(EdgeAnomaly { kind, usual, .. }) = alarm.filter(|_| failing(&watch).is_none()) {
                         let minute = self.last_calls.get(&edge).map_or(&counts, |last| &last.counts);
-                        let proof = Some(HealthProof::Calls(minute.calls() - minute.failed()));
+                        let proof = Some(HealthEvidence::Calls(minute.calls() - minute.failed()));
                         self.ends.insert((edge.clone(), kind), End { at: now, usual, proof });
                     }
                 }
@@ -205,11 +205,11 @@ impl TrafficMonitor {
         };
         self.outages.retain(|edge, outages| {
             outages.retain(|outage| {
-                let EdgeTrouble { kind, usual, .. } = outage.trouble;
+                let EdgeAnomaly { kind, usual, .. } = outage.trouble;
                 let proof = ledger
                     .recent(edge)
                     .and_then(|recent| outage.proof_of_end(recent, now))
-                    .map(HealthProof::Calls);
+                    .map(HealthEvidence::Calls);
                 ends.extend(proof.map(|_| ((edge.clone(), kind), End { at: now, usual, proof })));
                 proof.is_none()
             });
@@ -241,7 +241,7 @@ impl TrafficMonitor {
                         watches
                             .get(edge)?
                             .troubles()
-                            .find(|one| (one.kind, one.level) == (kind, TroubleLevel::Alarm))
+                            .find(|one| (one.kind, one.level) == (kind, AnomalyLevel::Alarm))
                     };
                     // The totals can include an earlier outage, and the history can include the first seconds of this one.
                     let measured = [new.trouble.measured, watches.get(edge).and_then(|watch| watch.measured(kind))];
@@ -264,9 +264,9 @@ impl TrafficMonitor {
 
     /// Returns the troubles of an edge, at most one of each kind. If both tests report the same kind, the outage is returned instead of the
     /// detector's result.
-    fn troubles(&self, edge: &TrafficEdge, watch: &AnomalyDetector) -> Vec<EdgeTrouble> {
-        let mut troubles: Vec<EdgeTrouble> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
-        let others: Vec<EdgeTrouble> = watch
+    fn troubles(&self, edge: &TrafficEdge, watch: &AnomalyDetector) -> Vec<EdgeAnomaly> {
+        let mut troubles: Vec<EdgeAnomaly> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
+        let others: Vec<EdgeAnomaly> = watch
             .troubles()
             .filter(|other| troubles.iter().all(|own| own.kind != other.kind))
             .collect();

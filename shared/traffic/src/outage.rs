@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::counts::CallCounts;
-use crate::detector::{AlarmKind, EdgeTrouble, TroubleLevel};
+use crate::detector::{AlarmKind, AnomalyLevel, EdgeAnomaly};
 use crate::latency::LatencyHistogram;
 use crate::ledger::{RECENT_SECONDS, RecentEdgeCounts};
 use crate::reason::Reason;
@@ -55,7 +55,7 @@ const SLOW_RECENT: u64 = 30;
 /// An edge's ongoing outage of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EdgeOutage {
-    pub trouble: EdgeTrouble,
+    pub trouble: EdgeAnomaly,
     /// When the outage reached its present extent, in seconds since 1970. This is later than its start if a partial outage became total.
     pub worst_since: u64,
     /// The 95th percentile of the latency before the outage, in milliseconds. Set only for slow calls.
@@ -222,9 +222,9 @@ impl EdgeOutage {
             None => is_never_normal,
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
-        let trouble = EdgeTrouble {
+        let trouble = EdgeAnomaly {
             kind,
-            level: TroubleLevel::Alarm,
+            level: AnomalyLevel::Alarm,
             // Subtract one step, because calls happen before they are reported.
             since: since.saturating_sub(STEP).max(baseline.last_end),
             // Calls that never worked have no usual share to which they could return.
@@ -258,7 +258,7 @@ impl EdgeOutage {
     /// Returns the number of good calls that show the end of the outage. `None` while the calls are worse than before it, or too few.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
     pub fn proof_of_end(&self, recent: RecentEdgeCounts<'_>, now: u64) -> Option<u64> {
-        let EdgeTrouble { kind, share, usual, .. } = self.trouble;
+        let EdgeAnomaly { kind, share, usual, .. } = self.trouble;
         let steps = tallies_of_recovery((kind, self.usual_p95), recent, self.is_http, now);
         // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
         // calls to show its end than a partial one.
@@ -276,7 +276,7 @@ impl EdgeOutage {
 }
 
 /// Returns the seconds since an edge's last bad call, if enough good calls have followed to show that its trouble is ending.
-pub fn recovering(trouble: &EdgeTrouble, recent: RecentEdgeCounts<'_>, is_http: bool, now: u64) -> Option<u64> {
+pub fn recovering(trouble: &EdgeAnomaly, recent: RecentEdgeCounts<'_>, is_http: bool, now: u64) -> Option<u64> {
     let steps = tallies_of_recovery((trouble.kind, None), recent, is_http, now);
     let good = steps.iter().rev().take_while(|(_, step)| step.bad == 0.0);
     let seconds = now.saturating_sub(good.clone().last()?.0);
@@ -289,7 +289,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
-    use crate::ledger::IntervalCounts;
+    use crate::ledger::EdgeIntervalCounts;
 
     const START: u64 = 1_800_000_000;
 
@@ -326,7 +326,7 @@ mod tests {
             if second % interval == 0 {
                 total.add(&counts);
                 let counts = std::mem::take(&mut counts);
-                steps.push_back(IntervalCounts { begin: now, counts });
+                steps.push_back(EdgeIntervalCounts { begin: now, counts });
             }
             let recent = RecentEdgeCounts {
                 steps: &steps,

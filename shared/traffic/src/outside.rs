@@ -24,7 +24,8 @@ pub const POD_SUFFIX: &str = ".pod.mesh.local";
 /// The protocol that a MeshPassthrough has made Envoy detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub enum OutsideProtocol {
+#[schemars(rename = "OutsideProtocol")]
+pub enum DetectedPassthroughProtocol {
     #[default]
     Unknown,
     Tls,
@@ -34,11 +35,12 @@ pub enum OutsideProtocol {
 /// The connections to one port of a host. This is also the stored form, so a new field needs a new format of the history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct OutsideHost {
+#[schemars(rename = "OutsideHost")]
+pub struct PassthroughHostTraffic {
     /// The host's name, or its address if the sidecar knows no name.
     pub host: String,
     pub port: u16,
-    pub protocol: OutsideProtocol,
+    pub protocol: DetectedPassthroughProtocol,
     pub addresses: BTreeSet<IpAddr>,
     /// Connections that have ended. A host without any had open connections, or shares its address with a host that was called.
     pub connections: u64,
@@ -64,7 +66,7 @@ pub fn host_of_cluster(cluster: &str) -> Option<String> {
     ["http", "http2", "grpc"].contains(&protocol).then(|| format!("{host}:{port}"))
 }
 
-impl OutsideHost {
+impl PassthroughHostTraffic {
     /// Returns `WORKLOAD.NAMESPACE` if the host is a Pod of the mesh that was called in plain text, as at a port that it does not declare.
     pub fn pod(&self) -> Option<&str> {
         self.host.strip_suffix(POD_SUFFIX)
@@ -107,7 +109,7 @@ impl OutsideHost {
 }
 
 /// Formats as `api.example.com:443`.
-impl std::fmt::Display for OutsideHost {
+impl std::fmt::Display for PassthroughHostTraffic {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.host {
             _ if self.is_others() => write!(f, "hosts beyond the first {MAX_HOSTS}"),
@@ -129,12 +131,12 @@ mod tests {
         for n in 0..=255 {
             for host in ["same".to_owned(), format!("host-{n}")] {
                 let addresses = [IpAddr::from([10, 0, 0, n])].into();
-                OutsideHost {
+                PassthroughHostTraffic {
                     host,
                     port: 443,
                     addresses,
                     connections: 1,
-                    ..OutsideHost::default()
+                    ..PassthroughHostTraffic::default()
                 }
                 .add_to(&mut flow.counts.hosts);
             }

@@ -7,7 +7,7 @@ use crate::counts::{AttemptCounts, CallCounts};
 use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
 use crate::ledger::{EdgeTraffic, RECENT_SECONDS, TrafficWindow};
 use crate::outcome::PASSTHROUGH;
-use crate::outside::OutsideHost;
+use crate::outside::PassthroughHostTraffic;
 use crate::reason::{self, ReasonCount};
 
 /// Default number of edges in a response.
@@ -149,14 +149,14 @@ pub struct TrafficSummary {
     /// Seconds that the numbers cover.
     pub seconds: u64,
     /// The sum of all traffic that matches the query.
-    pub total: TrafficFigures,
+    pub total: TrafficStats,
     /// Number of matching edges. `edges` lists only the first ones.
     pub edge_count: usize,
-    pub edges: Vec<EdgeFigures>,
+    pub edges: Vec<EdgeTrafficStats>,
     pub service_count: usize,
-    pub services: Vec<ServiceFigures>,
+    pub services: Vec<ServiceTrafficStats>,
     /// Traffic per pair of source and destination zone.
-    pub zones: Vec<ZoneFigures>,
+    pub zones: Vec<ZoneTrafficStats>,
     /// Zones whose traffic is missing here, with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<MissingZone>,
@@ -167,12 +167,12 @@ pub struct MissingZone {
     pub zone: String,
     pub reason: String,
     #[serde(skip)]
-    pub cause: MissingCause,
+    pub cause: MissingZoneCause,
 }
 
 /// Why a zone gave no answer, as far as a decision depends on it. Only the control plane that asked knows the cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum MissingCause {
+pub enum MissingZoneCause {
     /// The zone is connected to no node, so it did not get the question.
     Offline,
     /// The zone can answer, but not now.
@@ -182,31 +182,33 @@ pub enum MissingCause {
 }
 
 impl MissingZone {
-    /// Creates an entry with the cause [`MissingCause::Other`].
+    /// Creates an entry with the cause [`MissingZoneCause::Other`].
     pub fn new(zone: impl Into<String>, reason: impl Into<String>) -> Self {
-        let (zone, reason, cause) = (zone.into(), reason.into(), MissingCause::Other);
+        let (zone, reason, cause) = (zone.into(), reason.into(), MissingZoneCause::Other);
         Self { zone, reason, cause }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct EdgeFigures {
+#[schemars(rename = "EdgeFigures")]
+pub struct EdgeTrafficStats {
     #[serde(flatten)]
     pub edge: TrafficEdge,
     #[serde(flatten)]
-    pub figures: TrafficFigures,
+    pub figures: TrafficStats,
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, AttemptCounts>,
     /// The called hosts, if the edge leads to `passthrough`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<OutsideHost>,
+    pub hosts: Vec<PassthroughHostTraffic>,
 }
 
 /// The response to a request that accepts the calls to a service as usual.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default)]
-pub struct AcceptedCalls {
+#[schemars(rename = "AcceptedCalls")]
+pub struct BaselineAcceptanceResponse {
     /// The zones that have ended their alarms about the service.
     pub zones: Vec<String>,
     pub missing: Vec<MissingZone>,
@@ -214,7 +216,8 @@ pub struct AcceptedCalls {
 
 /// The calls to a service from all callers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct ServiceFigures {
+#[schemars(rename = "ServiceFigures")]
+pub struct ServiceTrafficStats {
     pub mesh: String,
     /// The service, without a port.
     #[serde(flatten)]
@@ -222,25 +225,26 @@ pub struct ServiceFigures {
     /// Workloads that call it.
     pub callers: usize,
     #[serde(flatten)]
-    pub figures: TrafficFigures,
+    pub figures: TrafficStats,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct ZoneFigures {
+#[schemars(rename = "ZoneFigures")]
+pub struct ZoneTrafficStats {
     pub from: String,
     /// The destination zone, or empty for servers outside the mesh. Calls to a multi-zone service are counted for the zone that served
     /// them, but without their latency. Their bytes are split over the zones in proportion to the attempts, because Envoy does not count
     /// bytes per endpoint.
     pub to: String,
     #[serde(flatten)]
-    pub figures: TrafficFigures,
+    pub figures: TrafficStats,
 }
 
 /// Traffic figures for display. Shares are between 0 and 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Figures")]
-pub struct TrafficFigures {
+pub struct TrafficStats {
     /// Number of HTTP requests, or of connections for other protocols.
     pub calls: u64,
     pub calls_per_second: f64,
@@ -305,7 +309,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
     }
 }
 
-impl TrafficFigures {
+impl TrafficStats {
     pub fn of(counts: &CallCounts, open: u64, seconds: u64) -> Self {
         let (calls, failed, refused) = (counts.calls(), counts.failed(), counts.refused());
         let quantile = |share| counts.latency.quantile(share).map(f64::trunc);
@@ -398,15 +402,15 @@ impl Sum {
         });
     }
 
-    fn figures(&self, seconds: u64) -> TrafficFigures {
-        let mut figures = TrafficFigures::of(&self.counts, self.open, seconds);
+    fn figures(&self, seconds: u64) -> TrafficStats {
+        let mut figures = TrafficStats::of(&self.counts, self.open, seconds);
         figures.calls_per_second += self.extra_rate;
         figures.connect_time = !self.has_requests && self.counts.connections > 0;
         figures
     }
 }
 
-pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &TrafficFigures) -> Vec<T> {
+pub(crate) fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &TrafficStats) -> Vec<T> {
     all.sort_by(|a, b| {
         let (a, b) = (figures(a).rank(options.sort), figures(b).rank(options.sort));
         b.0.total_cmp(&a.0).then(b.1.total_cmp(&a.1))
@@ -435,24 +439,24 @@ impl TrafficSummary {
                 zones.entry((&from.zone, zone)).or_default().add_tries(*tries, &flow.counts);
             }
         }
-        let edges: Vec<EdgeFigures> = flows()
-            .map(|flow| EdgeFigures {
+        let edges: Vec<EdgeTrafficStats> = flows()
+            .map(|flow| EdgeTrafficStats {
                 edge: flow.edge.clone(),
-                figures: TrafficFigures::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
+                figures: TrafficStats::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
                 zones: flow.counts.zones.clone(),
                 hosts: flow.counts.hosts.clone(),
             })
             .collect();
-        let services: Vec<ServiceFigures> = services
+        let services: Vec<ServiceTrafficStats> = services
             .into_iter()
-            .map(|((mesh, service), (callers, sum))| ServiceFigures {
+            .map(|((mesh, service), (callers, sum))| ServiceTrafficStats {
                 mesh: mesh.to_owned(),
                 service,
                 callers: callers.len(),
                 figures: sum.figures(seconds),
             })
             .collect();
-        let zones = zones.into_iter().map(|((from, to), sum)| ZoneFigures {
+        let zones = zones.into_iter().map(|((from, to), sum)| ZoneTrafficStats {
             from: from.to_owned(),
             to: to.to_owned(),
             figures: sum.figures(seconds),

@@ -1,7 +1,7 @@
 //! The time series of `GET /traffic/history`, built from the [`TrafficWindow`]s of one zone or of all zones.
 use crate::counts::CallCounts;
 use crate::ledger::TrafficWindow;
-use crate::picture::{MissingZone, TrafficFigures};
+use crate::picture::{MissingZone, TrafficStats};
 
 /// The response of `GET /traffic/history`.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
@@ -20,12 +20,12 @@ pub struct TrafficStep {
     /// Start of the step, in RFC 3339.
     pub at: String,
     #[serde(flatten)]
-    pub figures: TrafficFigures,
+    pub figures: TrafficStats,
 }
 
 /// Returns the steps of the `window` before `now`, oldest first, each with its start time. Includes steps without calls. The last step is incomplete,
 /// so its rate covers only the elapsed time. All times are in seconds.
-pub fn of(zones: &[TrafficWindow], now: u64, window: u64, step: u64) -> Vec<(u64, TrafficFigures)> {
+pub fn of(zones: &[TrafficWindow], now: u64, window: u64, step: u64) -> Vec<(u64, TrafficStats)> {
     let step = step.max(1);
     let figures = |number: u64| {
         let begin = number * step;
@@ -34,7 +34,7 @@ pub fn of(zones: &[TrafficWindow], now: u64, window: u64, step: u64) -> Vec<(u64
             .iter()
             .filter_map(|zone| zone.steps.get(&begin))
             .for_each(|counts| sum.add_calls(counts));
-        (begin, TrafficFigures::of(&sum, 0, (now - begin).clamp(1, step)))
+        (begin, TrafficStats::of(&sum, 0, (now - begin).clamp(1, step)))
     };
     (now.saturating_sub(window) / step..=now / step).map(figures).collect()
 }

@@ -15,7 +15,7 @@ pub const UNKNOWN_SECONDS: u64 = 24 * 3600;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(tag = "is", rename_all = "camelCase")]
 pub enum Assessment {
-    Good { proof: HealthProof },
+    Good { proof: HealthEvidence },
     Bad { reason: String },
     Unknown { reason: String },
 }
@@ -24,7 +24,7 @@ pub enum Assessment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "Proof")]
-pub enum HealthProof {
+pub enum HealthEvidence {
     /// This many calls have succeeded.
     Calls(u64),
     /// This many proxies have confirmed it.
@@ -35,9 +35,9 @@ pub enum HealthProof {
 
 impl Assessment {
     /// Returns a good verdict, unless the proof has no call.
-    pub fn of(proof: HealthProof) -> Self {
+    pub fn of(proof: HealthEvidence) -> Self {
         match proof {
-            HealthProof::Calls(0) => Self::unknown("no call shows whether it works"),
+            HealthEvidence::Calls(0) => Self::unknown("no call shows whether it works"),
             proof => Self::Good { proof },
         }
     }
@@ -55,7 +55,7 @@ impl Assessment {
         let (calls, bad) = (counts.calls(), counts.failed().saturating_add(counts.calls_with(Reason::is_denial)));
         match bad.saturating_mul(20) > calls {
             true => Self::bad(format!("{bad} of {calls} calls failed or were denied")),
-            false => Self::of(HealthProof::Calls(calls.saturating_sub(bad))),
+            false => Self::of(HealthEvidence::Calls(calls.saturating_sub(bad))),
         }
     }
 
@@ -66,9 +66,9 @@ impl Assessment {
             (bad @ Self::Bad { .. }, _) | (_, bad @ Self::Bad { .. }) => bad,
             (unknown @ Self::Unknown { .. }, _) | (_, unknown @ Self::Unknown { .. }) => unknown,
             (Self::Good { proof: a }, Self::Good { proof: b }) => Self::of(match (a, b) {
-                (HealthProof::Calls(a), HealthProof::Calls(b)) => HealthProof::Calls(a.saturating_add(b)),
-                (HealthProof::Proxies(a), HealthProof::Proxies(b)) => HealthProof::Proxies(a.saturating_add(b)),
-                (_, HealthProof::Accepted) => b,
+                (HealthEvidence::Calls(a), HealthEvidence::Calls(b)) => HealthEvidence::Calls(a.saturating_add(b)),
+                (HealthEvidence::Proxies(a), HealthEvidence::Proxies(b)) => HealthEvidence::Proxies(a.saturating_add(b)),
+                (_, HealthEvidence::Accepted) => b,
                 _ => a,
             }),
         }
@@ -89,11 +89,11 @@ impl fmt::Display for Assessment {
         match self {
             Self::Bad { reason } | Self::Unknown { reason } => f.write_str(reason),
             Self::Good { proof } => match proof {
-                HealthProof::Calls(1) => f.write_str("1 call succeeded"),
-                HealthProof::Calls(calls) => write!(f, "{calls} calls succeeded"),
-                HealthProof::Proxies(1) => f.write_str("1 proxy confirmed it"),
-                HealthProof::Proxies(proxies) => write!(f, "{proxies} proxies confirmed it"),
-                HealthProof::Accepted => f.write_str("a user has accepted these calls as usual"),
+                HealthEvidence::Calls(1) => f.write_str("1 call succeeded"),
+                HealthEvidence::Calls(calls) => write!(f, "{calls} calls succeeded"),
+                HealthEvidence::Proxies(1) => f.write_str("1 proxy confirmed it"),
+                HealthEvidence::Proxies(proxies) => write!(f, "{proxies} proxies confirmed it"),
+                HealthEvidence::Accepted => f.write_str("a user has accepted these calls as usual"),
             },
         }
     }

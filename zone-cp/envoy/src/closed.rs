@@ -19,15 +19,15 @@ use crate::{
         route::{PathMatchPlan, RouteMatch, RoutePlan},
     },
     policy::external_auth,
-    snapshot::{ResourceFallbacks, XdsType},
+    snapshot::{XdsResourceFallbacks, XdsType},
 };
 
 /// Name of the route that answers in place of the guards.
 const ROUTE: &str = "guard_refused";
 
 /// Returns the fallbacks that come after all others. `encoded` has the plan's resources.
-pub(super) fn fallbacks(cache: &EncodingCache, plan: &ProxyConfigPlan, encoded: &ByType) -> ResourceFallbacks {
-    let mut all = ResourceFallbacks::new();
+pub(super) fn fallbacks(cache: &EncodingCache, plan: &ProxyConfigPlan, encoded: &ByType) -> XdsResourceFallbacks {
+    let mut all = XdsResourceFallbacks::new();
     for (name, listener) in plan.listeners.iter().filter(|(_, listener)| listener.chains.iter().any(has_guards)) {
         all.insert(
             (XdsType::Listener, name.clone()),

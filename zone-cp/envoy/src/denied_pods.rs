@@ -22,7 +22,7 @@ use ursa_policy::{
     ParsedPolicy, ParsedResource,
     select::{is_shadow, selects},
 };
-use ursa_zone_world::{changes::DependencyTopic, ranges::CidrRange, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, ranges::CidrRange, world::MeshSnapshot};
 
 use crate::{
     Builder, names,
@@ -44,9 +44,9 @@ pub(super) fn chains(builder: &mut Builder<'_>, called: BTreeSet<IpAddr>) -> Vec
     let denials = Vec::from_iter(permissions.filter(|policy| denies_all_calls(policy, &ids)));
     let mut by_ports = BTreeMap::<_, Vec<CidrPrefix>>::new();
     for (ip, pod) in pods {
-        builder
-            .reads
-            .add(&DependencyTopic::Policies(pod.resource.label(WORKLOAD).unwrap_or_default().into()));
+        builder.reads.add(&ConfigDependencyKey::Policies(
+            pod.resource.label(WORKLOAD).unwrap_or_default().into(),
+        ));
         // No permission applies to a Pod without an identity.
         if denials.iter().any(|policy| applies(policy, pod)) && !tls::ids_of(mesh, pod).is_empty() {
             by_ports

@@ -12,7 +12,7 @@ use ursa_zone_world::world::ZoneSnapshot;
 use crate::{
     closed,
     encode::{self, EncodingCache},
-    outbound::{MeshCache, SharedParts},
+    outbound::{MeshCache, SharedProxyConfig},
     plan::ProxyConfigPlan,
     policy::proxy_patch,
     snapshot::{ProxySnapshot, XdsResourceSet},
@@ -49,7 +49,7 @@ impl ProxyConfigEncoder {
         &self,
         world: &ZoneSnapshot,
         plan: ProxyConfigPlan,
-        shared: &SharedParts,
+        shared: &SharedProxyConfig,
         before: Option<&ProxySnapshot>,
     ) -> ProxySnapshot {
         let ports = shared.ports.iter().flat_map(|port| port.encoded(&self.cache));

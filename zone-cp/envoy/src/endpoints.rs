@@ -17,7 +17,7 @@ use ursa_model::{
         mesh_zone_address::MeshZoneAddress,
     },
     labels,
-    proxy_faults::{self, PortFault},
+    proxy_faults::{self, InboundPortFault},
     service_labels::withholds,
 };
 use ursa_policy::{
@@ -77,7 +77,7 @@ impl Reach {
 
 /// A cache of endpoints. All proxies that call the same port share one encoded copy.
 #[derive(Debug, Default)]
-pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
+pub struct EncodedEndpointCache(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
 
 /// Cached endpoints with their inputs.
 #[derive(Debug)]
@@ -169,7 +169,7 @@ pub(super) fn note_reads(to: &DestinationPort<'_>, reach: Reach, reads: &mut Con
     }
 }
 
-impl SharedEndpoints {
+impl EncodedEndpointCache {
     /// Returns the endpoints of a destination's port. They are the proxies in this zone, and the ingresses of the other zones in which the
     /// destination has a service.
     pub(super) fn get(&self, mesh: &MeshSnapshot, to: &DestinationPort<'_>, reach: Reach) -> Arc<CachedEndpoints> {
@@ -307,7 +307,7 @@ fn local(
             let mut tags = phase::shown(&dataplane.resource);
             tags.insert(PROTOCOL.into(), inbound.protocol().into());
             tags.extend(lanes.get(dataplane.resource.name()).map(|lane| (HASH_KEY.to_owned(), lane.clone())));
-            let groups = match PortFault::of(&dataplane.resource, inbound.port) {
+            let groups = match InboundPortFault::of(&dataplane.resource, inbound.port) {
                 Some(_) => &mut own.stopped,
                 None if proxy_faults::is_disconnected(&dataplane.resource) => &mut own.disconnected,
                 None => &mut own.healthy,

@@ -29,7 +29,7 @@ use envoy_types::{
 use serde::Serialize;
 use ursa_model::kind::{function::CloudProvider, mesh_external_service::MeshExternalService};
 use ursa_policy::ParsedResource;
-use ursa_zone_world::{changes::DependencyTopic, external_sources::SecretText, world::CloudCredentials};
+use ursa_zone_world::{changes::ConfigDependencyKey, external_sources::SecretText, world::CloudCredentials};
 
 use super::{
     Builder,
@@ -83,7 +83,7 @@ pub(super) fn authenticate(
         }
         (_, Err(why)) => return Err(why),
         (CloudProvider::Google { .. }, Ok(_)) => {
-            builder.reads.add(&DependencyTopic::IdTokens);
+            builder.reads.add(&ConfigDependencyKey::IdTokens);
             // Just after the control plane has started, there is no token yet. Envoy then keeps the token that it has.
             if let Some(token) = builder.mesh.id_tokens.get(&service.resource.key).cloned().transpose()? {
                 builder.plan.secrets.insert(secret.clone(), SdsSecret::Text(token));

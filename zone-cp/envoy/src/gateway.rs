@@ -24,7 +24,7 @@ use super::{
     plan::{
         ClusterPlan, IpAndPort, ListenerPlan, SdsSecret,
         cluster::ClusterDiscovery,
-        gateway::{ListenerTransport, PublicTls, TlsInnerProtocol},
+        gateway::{GatewayTlsPlan, ListenerTransport, TlsInnerProtocol},
         listener::{ConnectionHandler, ConnectionSource, FilterChain, ListenerDirection},
         protocol::HttpProtocol,
     },
@@ -183,7 +183,7 @@ fn encrypted(
             )
         }
     };
-    let tls = (!certificates.is_empty()).then_some(PublicTls { certificates, carries });
+    let tls = (!certificates.is_empty()).then_some(GatewayTlsPlan { certificates, carries });
     chains.iter_mut().for_each(|chain| chain.public_tls.clone_from(&tls));
     Ok(chains)
 }

@@ -24,7 +24,7 @@ use crate::{
         ClusterPlan, FilterExtension, ProxyConfigPlan, WeightedTarget,
         cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
         listener::ConnectionHandler,
-        permission::RequestCheck,
+        permission::AmbiguousRequestCheck,
     },
     policy::{
         Inbound, external_auth,
@@ -151,7 +151,7 @@ fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
     let permissions = routes.routes.first().and_then(|route| route.permissions.as_ref());
     let checks_requests = !guard.filters.is_empty() || permissions.is_some_and(|all| all.look_at_requests());
     let is_http2 = inbound.cluster.http.as_ref().is_some_and(|http| http.version == HttpVersion::Http2);
-    let check = request_check(RequestCheck {
+    let check = request_check(AmbiguousRequestCheck {
         paths: http.clear_paths_only,
         upgrades: checks_requests && is_http2,
     });
@@ -167,9 +167,9 @@ fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
     }
 }
 
-/// Returns the filter for a [`RequestCheck`], or `None` if it refuses nothing.
-pub(crate) fn request_check(check: RequestCheck) -> Option<FilterExtension> {
-    (check != RequestCheck::default()).then(|| FilterExtension::new("ursa.request_check", check, encode::request_check))
+/// Returns the filter for a [`AmbiguousRequestCheck`], or `None` if it refuses nothing.
+pub(crate) fn request_check(check: AmbiguousRequestCheck) -> Option<FilterExtension> {
+    (check != AmbiguousRequestCheck::default()).then(|| FilterExtension::new("ursa.request_check", check, encode::request_check))
 }
 
 /// Returns the name of the route configuration for a listener that contains these guards. Each set of guards has its own name.

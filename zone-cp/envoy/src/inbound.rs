@@ -22,7 +22,9 @@ use super::{
     plan::{
         ClusterPlan, FilterExtension, IpAndPort, ListenerPlan, RouteConfig, WeightedTarget,
         cluster::{ClusterDiscovery, CrossZoneHop, HttpVersion, UpstreamHttp},
-        listener::{ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpManager, ListenerDirection, TcpProxy},
+        listener::{
+            ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpConnectionManagerPlan, ListenerDirection, TcpProxy,
+        },
         permission::RbacPlan,
         route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
@@ -169,14 +171,14 @@ pub(super) fn made_for(matched: &ProxyPolicies, section: &str, way: InboundTarge
         cluster,
     } = way;
     let handler = match protocol {
-        Some(protocol) => ConnectionHandler::Http(HttpManager {
+        Some(protocol) => ConnectionHandler::Http(HttpConnectionManagerPlan {
             forward_client_cert: sni.is_none(),
             deny_by_default: tls.is_some(),
             remember_caller: tls.is_some(),
             grpc_stats: protocol == HttpProtocol::Grpc,
             marks_undelivered: true,
             filters: policy::inbound_filters(),
-            ..HttpManager::new(&name)
+            ..HttpConnectionManagerPlan::new(&name)
         }),
         None => ConnectionHandler::Tcp(TcpProxy::to(&name)),
     };

@@ -17,9 +17,9 @@ use ursa_model::kind::{
     dataplane::{Dataplane, DataplaneInbound},
     mesh_gateway::MeshGateway,
 };
-use ursa_policy::{DestinationIndex, MatchingContext, ParsedResource, ProxyPolicies, ShadowPolicies};
+use ursa_policy::{DestinationIndex, ParsedResource, PolicyMatchingContext, ProxyPolicies, ShadowPolicyMode};
 use ursa_zone_world::{
-    demand::OnDemandState,
+    demand::OnDemandDiscoveryState,
     proxy::{ProxyId, SidecarFiles},
     reads::ConfigDependencies,
     world::{MeshSnapshot, ZoneSnapshot},
@@ -50,14 +50,14 @@ mod zone_ingress;
 
 pub use encoder::{ProxyConfigEncoder, add_dynamic_config_listener};
 use outbound::MeshCache;
-pub use outbound::{CalledPort, SharedParts};
+pub use outbound::{OutboundPortPlan, SharedProxyConfig};
 pub use plan::ProxyConfigPlan;
 use plan::{
     IpAndPort, ListenerPlan,
     listener::{ConnectionHandler, ConnectionSource, FilterChain},
 };
 use policy::{collectors, trace::Tracer};
-use snapshot::{EndpointSource, ProxySnapshot};
+use snapshot::{ProxyEndpointBuilder, ProxySnapshot};
 use transparent::Redirected;
 pub use ursa_zone_xds::snapshot;
 
@@ -81,10 +81,10 @@ impl ProxyConfigGenerator for ProxyConfigEncoder {
         &self,
         world: &ZoneSnapshot,
         proxy: &ProxyId,
-        demand: Option<&OnDemandState>,
+        demand: Option<&OnDemandDiscoveryState>,
         before: Option<&ProxySnapshot>,
     ) -> Option<(ProxySnapshot, ConfigDependencies)> {
-        let planned = plan_with(world, proxy, demand, ShadowPolicies::Ignored, self)?;
+        let planned = plan_with(world, proxy, demand, ShadowPolicyMode::Ignored, self)?;
         let snapshot = ProxySnapshot {
             endpoint_source: planned.endpoint_source,
             ..self.snapshot(world, planned.plan.own, &planned.plan.shared, before)
@@ -92,7 +92,7 @@ impl ProxyConfigGenerator for ProxyConfigEncoder {
         Some((snapshot, planned.reads))
     }
 
-    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicies) -> Option<ProxySnapshot> {
+    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicyMode) -> Option<ProxySnapshot> {
         let encoder = Self::default();
         plan_with(world, proxy, None, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan.own, &planned.plan.shared, None))
     }
@@ -123,18 +123,22 @@ pub fn plan(world: &ZoneSnapshot, proxy: &ProxyId) -> Option<ProxyConfigPlan> {
 }
 
 /// Like [`plan`], and also returns the parts of the mesh that it read. `encoder` is only a cache.
-pub fn plan_tracked(world: &ZoneSnapshot, proxy: &ProxyId, encoder: &ProxyConfigEncoder) -> Option<(SplitPlan, ConfigDependencies)> {
-    plan_with(world, proxy, None, ShadowPolicies::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
+pub fn plan_tracked(
+    world: &ZoneSnapshot,
+    proxy: &ProxyId,
+    encoder: &ProxyConfigEncoder,
+) -> Option<(SplitProxyConfigPlan, ConfigDependencies)> {
+    plan_with(world, proxy, None, ShadowPolicyMode::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
 
 /// A proxy's plan, with the parts that it shares with other proxies kept apart.
 #[derive(Clone, Debug)]
-pub struct SplitPlan {
+pub struct SplitProxyConfigPlan {
     pub own: ProxyConfigPlan,
-    pub shared: SharedParts,
+    pub shared: SharedProxyConfig,
 }
 
-impl SplitPlan {
+impl SplitProxyConfigPlan {
     /// Returns the plan with the shared parts copied into it.
     pub fn whole(mut self) -> ProxyConfigPlan {
         self.shared.copy_into(&mut self.own);
@@ -143,21 +147,21 @@ impl SplitPlan {
 }
 
 struct Planned {
-    plan: SplitPlan,
+    plan: SplitProxyConfigPlan,
     reads: ConfigDependencies,
-    endpoint_source: Option<Arc<dyn EndpointSource>>,
+    endpoint_source: Option<Arc<dyn ProxyEndpointBuilder>>,
 }
 
 fn plan_with(
     world: &ZoneSnapshot,
     proxy: &ProxyId,
-    demand: Option<&OnDemandState>,
-    shadow: ShadowPolicies,
+    demand: Option<&OnDemandDiscoveryState>,
+    shadow: ShadowPolicyMode,
     encoder: &ProxyConfigEncoder,
 ) -> Option<Planned> {
     let mesh = world.mesh(&proxy.mesh)?;
     let dataplane = mesh.dataplanes.get(&proxy.name)?;
-    let rules = MatchingContext {
+    let rules = PolicyMatchingContext {
         name: &mesh.mesh,
         policies: &mesh.policies,
         destinations: &mesh.destinations,
@@ -183,7 +187,7 @@ fn plan_with(
         matched: &matched,
         security,
         plan,
-        shared: SharedParts::default(),
+        shared: SharedProxyConfig::default(),
         reads: ConfigDependencies::of(&dataplane.resource),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
@@ -223,7 +227,7 @@ fn plan_with(
     }
     Some(Planned {
         endpoint_source: builder.take_endpoint_source(),
-        plan: SplitPlan {
+        plan: SplitProxyConfigPlan {
             own: builder.plan,
             shared: builder.shared,
         },
@@ -240,7 +244,7 @@ struct Builder<'a> {
     matched: &'a ProxyPolicies,
     security: tls::Security,
     plan: ProxyConfigPlan,
-    shared: SharedParts,
+    shared: SharedProxyConfig,
     reads: ConfigDependencies,
     /// The addresses that already have a listener, by port. Envoy rejects a second listener on the same socket.
     used: BTreeMap<u16, Vec<IpAddr>>,
@@ -251,7 +255,7 @@ struct Builder<'a> {
     /// into this proxy's own plan.
     ports: Option<Arc<outbound::Ports>>,
     /// The addresses and services that this Envoy has requested. It is `None` if the proxy is not in on-demand mode.
-    demand: Option<&'a OnDemandState>,
+    demand: Option<&'a OnDemandDiscoveryState>,
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. It is `None` if the proxy has no outbounds at virtual IPs.
     outbounds: Option<ConnectionSource>,

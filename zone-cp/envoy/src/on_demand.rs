@@ -21,8 +21,8 @@ use std::{net::IpAddr, time::Duration};
 use ursa_model::Kind;
 use ursa_model::on_demand::{FIRST_CALL, SKIP_POD_LOOKUPS, ZONE_UNREACHABLE};
 use ursa_zone_world::{
-    changes::DependencyTopic,
-    demand::{MAX_POD_LOOKUPS, OnDemandServices, OnDemandState},
+    changes::ConfigDependencyKey,
+    demand::{MAX_POD_LOOKUPS, OnDemandDiscoveryState, OnDemandServices},
     ranges::CidrRange,
     world::ZoneSnapshot,
 };
@@ -145,8 +145,8 @@ fn choose_by_matcher(chain: &mut FilterChain, family: IpAddr) {
 }
 
 /// Returns the connections that wait because their address may be a service's.
-fn of_services(builder: &mut Builder<'_>, demand: &OnDemandState, chosen: &OnDemandServices) -> FilterChainCondition {
-    builder.reads.add(&DependencyTopic::Ranges);
+fn of_services(builder: &mut Builder<'_>, demand: &OnDemandDiscoveryState, chosen: &OnDemandServices) -> FilterChainCondition {
+    builder.reads.add(&ConfigDependencyKey::Ranges);
     let mesh = builder.mesh;
     let ranges = mesh
         .directory
@@ -165,8 +165,8 @@ fn of_services(builder: &mut Builder<'_>, demand: &OnDemandState, chosen: &OnDem
 }
 
 /// Returns the connections that wait because their address may be a Pod's.
-fn of_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterChainCondition {
-    builder.reads.add(&DependencyTopic::PodRanges);
+fn of_pods(builder: &mut Builder<'_>, demand: &OnDemandDiscoveryState) -> FilterChainCondition {
+    builder.reads.add(&ConfigDependencyKey::PodRanges);
     let pods = &builder.mesh.pods;
     let asked = || demand.asked.iter().copied().filter(|address| pods.covers(*address));
     if asked().count() >= MAX_POD_LOOKUPS {
@@ -181,8 +181,8 @@ fn of_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterChainCond
 }
 
 /// Returns the connections that wait, even during an outage of the zone, because a Pod of the mesh has their address.
-fn of_known_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterChainCondition {
-    builder.reads.add(&DependencyTopic::AnyPod);
+fn of_known_pods(builder: &mut Builder<'_>, demand: &OnDemandDiscoveryState) -> FilterChainCondition {
+    builder.reads.add(&ConfigDependencyKey::AnyPod);
     let addresses = builder.mesh.pods.addresses();
     let to = addresses.filter(|address| !is_answered(demand, address)).map(exact).collect();
     FilterChainCondition {
@@ -191,7 +191,7 @@ fn of_known_pods(builder: &mut Builder<'_>, demand: &OnDemandState) -> FilterCha
     }
 }
 
-fn is_answered(demand: &OnDemandState, address: &IpAddr) -> bool {
+fn is_answered(demand: &OnDemandDiscoveryState, address: &IpAddr) -> bool {
     demand.asked.contains(address) && !demand.waiting.contains(address)
 }
 

@@ -26,7 +26,7 @@ use super::{
         ClusterPlan, IpAndPort, ListenerPlan, RouteConfig, WeightedTarget,
         balancer::BalancerPlan,
         cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
-        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpManager, ListenerDirection, TcpProxy},
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpConnectionManagerPlan, ListenerDirection, TcpProxy},
     },
     policy::{self, holds, load_balancing::locality::Order, tcp_route::TcpTrafficSplit},
     routes,
@@ -46,10 +46,10 @@ mod virtual_ips;
 
 pub(super) use eds::EdsCluster;
 pub(super) use followed::Followed;
-pub use ports::CalledPort;
+pub use ports::OutboundPortPlan;
 pub(super) use ports::Ports;
 pub(super) use shared::MeshCache;
-pub use shared::SharedParts;
+pub use shared::SharedProxyConfig;
 pub(super) use virtual_ips::own_addresses;
 
 /// Builds all outbounds. If the proxy loads its outbounds on demand, `chosen` lists the services to build them for.
@@ -122,7 +122,7 @@ fn build_one(builder: &mut Builder<'_>, outbound: &DataplaneOutbound) {
 fn build_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, socket: IpAndPort, second: Option<IpAddr>, source: ConnectionSource) {
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
-        None => Arc::new(CalledPort::new(builder, backend)),
+        None => Arc::new(OutboundPortPlan::new(builder, backend)),
     };
     port.topics().for_each(|topic| builder.reads.add(topic));
     let listener = listener(builder, &port.name, socket, source, port.handler.clone());
@@ -187,11 +187,11 @@ fn handler_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, kri: &Kr
         // A MeshProxyPatch may add routes or filters that look at paths, and finds routes by their index.
         let is_patched = matched.proxy.contains_key(&Kind::MeshProxyPatch);
         let reads_paths = ursa_policy::paths::are_read_by(&http);
-        let manager = HttpManager {
+        let manager = HttpConnectionManagerPlan {
             normalize_path: reads_paths || is_patched,
             filters: may_hold.then(holds::of_listener).into_iter().collect(),
             grpc_stats: backend.port.app_protocol == "grpc",
-            ..HttpManager::new(name)
+            ..HttpConnectionManagerPlan::new(name)
         };
         let routes = RouteConfig {
             needs_normalized_paths: reads_paths && !is_patched,

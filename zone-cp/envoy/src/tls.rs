@@ -12,7 +12,7 @@ use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, identity::sele
 use ursa_zone_world::{
     authority::CaState,
     identity,
-    proxy::{IssuedSvid, NewStream},
+    proxy::{IssuedSvid, NewProxyStream},
     services::{is_local, takes_tls},
     world::{MeshSnapshot, ZoneEgresses, ZoneSnapshot, egress_zone, ids_of_other_zone},
 };
@@ -86,7 +86,7 @@ pub(super) fn security(
     dataplane: &ParsedResource<Dataplane>,
     matched: &ProxyPolicies,
     svid: Option<&Arc<IssuedSvid>>,
-    stream: Option<&NewStream>,
+    stream: Option<&NewProxyStream>,
     plan: &mut ProxyConfigPlan,
 ) -> Security {
     for identity in selecting(mesh.identities.iter(), dataplane) {
@@ -139,7 +139,7 @@ fn by_spire(
     world: &ZoneSnapshot,
     chosen: &ParsedResource<MeshIdentity>,
     dataplane: &ParsedResource<Dataplane>,
-    stream: Option<&NewStream>,
+    stream: Option<&NewProxyStream>,
     plan: &mut ProxyConfigPlan,
 ) -> Result<String, String> {
     let id = identity::spiffe_id(chosen, world.zone.as_str(), dataplane).map_err(|why| why.to_string())?;

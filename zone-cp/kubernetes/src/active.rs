@@ -33,7 +33,7 @@ use ursa_runtime::{
     heartbeat,
     lease::{Deadline, passed, within},
     serve::{self, ListenerLimits},
-    tasks::{ExitStatus, OnExit, TaskGroup},
+    tasks::{ExitStatus, TaskExitPolicy, TaskGroup},
 };
 
 use super::watch::{Access, Update, Watch};
@@ -317,7 +317,7 @@ pub(super) async fn stand_by<T>(
     let starting = readiness.guard("active");
     let router = diagnostics::router(readiness.clone(), new_registry_of(None), PropagationLog::new(1));
     let serving = tasks.clone();
-    tasks.spawn("diagnostics", OnExit::Shutdown, move |cancel| {
+    tasks.spawn("diagnostics", TaskExitPolicy::Shutdown, move |cancel| {
         serve::http(listener, router, ListenerLimits::default(), serving, cancel)
     });
     let turn = async {
@@ -353,7 +353,7 @@ impl Active {
     pub(super) fn keep(&self, host: &ControlPlaneProcess) {
         let Some(candidate) = self.candidate.clone() else { return };
         let until = self.until.clone();
-        host.tasks.spawn("kubernetes-lease", OnExit::Shutdown, |cancel| async move {
+        host.tasks.spawn("kubernetes-lease", TaskExitPolicy::Shutdown, |cancel| async move {
             let mut ticks = heartbeat::every(RENEW, &cancel);
             while ticks.tick().await {
                 let asked = Deadline::after(DURATION);
@@ -379,7 +379,7 @@ impl Active {
     pub(super) fn show(&self, host: &ControlPlaneProcess) {
         let Some(candidate) = self.candidate.clone() else { return };
         host.tasks
-            .spawn("kubernetes-active", OnExit::Ignore, |cancel| candidate.keep_showing(cancel));
+            .spawn("kubernetes-active", TaskExitPolicy::Ignore, |cancel| candidate.keep_showing(cancel));
     }
 
     /// Releases the Lease, so that another Pod can become active at once.

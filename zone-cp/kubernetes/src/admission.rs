@@ -25,7 +25,7 @@ use kube::{
     core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview, Operation},
 };
 use serde_json::{Value, json};
-use ursa_backend::validation::earlier::StoredVersion;
+use ursa_backend::validation::earlier::StoredResourceVersion;
 use ursa_model::labels::table::{self, LabelOrAnnotation};
 use ursa_model::{
     FieldViolations, Kind, ResourceOrigin,
@@ -294,7 +294,7 @@ fn judge_content(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, p
     let (mut warnings, mut found) = examine(kind, new, place);
     warnings.extend(old.into_iter().flat_map(|old| table::removals(kind, old.labels(), new.labels())));
     if let Some(old) = old.filter(|_| !found.is_empty()) {
-        let stored = StoredVersion {
+        let stored = StoredResourceVersion {
             violations: examine(kind, old, place).1,
             labels: old.labels(),
             has_same_spec: old.data.get("spec") == new.data.get("spec"),

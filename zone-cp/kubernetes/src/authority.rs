@@ -11,7 +11,7 @@ use kube::{
 };
 use tracing::warn;
 use ursa_plane::ControlPlaneProcess;
-use ursa_runtime::{Backoff, error::ErrorChain, fs, lease::Deadline, tasks::OnExit, tls::ServerTls};
+use ursa_runtime::{Backoff, error::ErrorChain, fs, lease::Deadline, tasks::TaskExitPolicy, tls::ServerTls};
 
 pub(super) const NAME: &str = "ursa-zone-authority";
 const FILES: [&str; 2] = ["ca.crt", "ca.key"];
@@ -41,9 +41,10 @@ pub(super) fn is_in(dir: &Path) -> bool {
 /// Stores the CA from `dir` again, if its Secret was deleted while this Pod stood by.
 pub(super) fn keep(client: &Client, namespace: &str, dir: &Path, host: &ControlPlaneProcess) -> Result<()> {
     let (secrets, secret) = (Api::namespaced(client.clone(), namespace), read(dir)?);
-    host.tasks.spawn("kubernetes-authority", OnExit::Ignore, |cancel| async move {
-        cancel.run_until_cancelled(get_or_create(&secrets, &secret)).await;
-    });
+    host.tasks
+        .spawn("kubernetes-authority", TaskExitPolicy::Ignore, |cancel| async move {
+            cancel.run_until_cancelled(get_or_create(&secrets, &secret)).await;
+        });
     Ok(())
 }
 

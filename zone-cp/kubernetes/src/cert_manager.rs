@@ -23,7 +23,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why cert-manager has signed nothing.
 #[derive(Debug, thiserror::Error)]
-pub enum SignError {
+pub enum CertManagerSignError {
     #[error("the cluster's API does not answer")]
     Timeout,
     #[error("{}", explain(.0))]
@@ -78,7 +78,7 @@ impl CertManager {
     ///
     /// # Errors
     /// A message that says why nothing was signed. It quotes cert-manager's reason, if there is one.
-    pub async fn sign(&self, issuer: &IssuerRef, csr_pem: &str, lifetime: Duration) -> Result<String, SignError> {
+    pub async fn sign(&self, issuer: &IssuerRef, csr_pem: &str, lifetime: Duration) -> Result<String, CertManagerSignError> {
         let spec = json!({
             "request": STANDARD.encode(csr_pem),
             "isCA": true,
@@ -89,8 +89,8 @@ impl CertManager {
         let mut request = DynamicObject::new("", &self.kind).data(json!({"spec": spec}));
         (request.metadata.name, request.metadata.generate_name) = (None, Some("ursa-zone-ca-".to_owned()));
         let created = within(STEP_TIMEOUT, self.requests.create(&PostParams::default(), &request)).await;
-        let failed = |error| SignError::Api(Box::new(error));
-        let created = created.map_err(|_| SignError::Timeout)?.map_err(failed)?;
+        let failed = |error| CertManagerSignError::Api(Box::new(error));
+        let created = created.map_err(|_| CertManagerSignError::Timeout)?.map_err(failed)?;
         let mut status = Status::default();
         let watched = within(STEP_TIMEOUT, self.follow(&created, &mut status)).await;
         // A failed deletion is harmless: the request contains no secret.
@@ -132,7 +132,7 @@ fn condition<'a>(status: &'a Status, kind: &str) -> Option<&'a Condition> {
 }
 
 /// Returns the certificate or the refusal in a request's status, or `None` while cert-manager has not decided.
-fn outcome(status: &Status) -> Option<Result<String, SignError>> {
+fn outcome(status: &Status) -> Option<Result<String, CertManagerSignError>> {
     let pem = |field: &Option<ByteString>| String::from_utf8(field.clone()?.0).ok();
     if let Some(certificate) = pem(&status.certificate) {
         return Some(Ok(format!("{certificate}\n{}", pem(&status.ca).unwrap_or_default())));
@@ -140,14 +140,14 @@ fn outcome(status: &Status) -> Option<Result<String, SignError>> {
     let mut refusals = ["Denied", "InvalidRequest"].into_iter().filter_map(|kind| condition(status, kind));
     let failed = condition(status, "Ready").filter(|ready| ready.reason == "Failed");
     let refusal = refusals.find(|refusal| refusal.status == "True").or(failed)?;
-    Some(Err(SignError::Refused(refusal.message.clone().unwrap_or_default())))
+    Some(Err(CertManagerSignError::Refused(refusal.message.clone().unwrap_or_default())))
 }
 
-fn pending(status: &Status) -> SignError {
+fn pending(status: &Status) -> CertManagerSignError {
     let message = condition(status, "Ready").and_then(|ready| ready.message.clone());
     match condition(status, "Approved") {
-        Some(_) => message.map_or(SignError::NoIssuer, SignError::Pending),
-        None => SignError::NotApproved,
+        Some(_) => message.map_or(CertManagerSignError::NoIssuer, CertManagerSignError::Pending),
+        None => CertManagerSignError::NotApproved,
     }
 }
 

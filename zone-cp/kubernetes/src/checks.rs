@@ -25,7 +25,7 @@ use ursa_model::{
 };
 use ursa_pki::TrustBundle;
 use ursa_plane::ControlPlaneProcess;
-use ursa_runtime::{error::ErrorChain, heartbeat, lease::within, tasks::OnExit};
+use ursa_runtime::{error::ErrorChain, heartbeat, lease::within, tasks::TaskExitPolicy};
 use ursa_zone_world::ranges::VirtualIpRanges;
 
 use super::{
@@ -309,7 +309,7 @@ pub(super) fn start(client: &Client, access: &Access, config: &Config, zone: Str
         access: access.clone(),
     };
     let noting = checks.clone();
-    host.tasks.spawn("kubernetes-checks", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("kubernetes-checks", TaskExitPolicy::Ignore, |cancel| async move {
         let (to, mut updates) = mpsc::channel(64);
         let notes = async {
             while let Some(update) = updates.recv().await {
@@ -319,7 +319,7 @@ pub(super) fn start(client: &Client, access: &Access, config: &Config, zone: Str
         futures::future::join(namespaces.run(to, |update| update, cancel), notes).await;
     });
     let (probing, api) = (checks.clone(), Api::all(client.clone()));
-    host.tasks.spawn("kubernetes-probe", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("kubernetes-probe", TaskExitPolicy::Ignore, |cancel| async move {
         let mut ticks = heartbeat::every(PROBE, &cancel);
         while ticks.tick().await {
             cancel.run_until_cancelled(probing.probe(&api)).await;

@@ -11,10 +11,10 @@ use kube::{
 };
 use serde_json::json;
 use tracing::debug;
-use ursa_backend::{ApiBackend, EventSource};
+use ursa_backend::{ApiBackend, EventLogReader};
 use ursa_model::{Kind, ResourceKey};
 use ursa_plane::ControlPlaneProcess;
-use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::TaskExitPolicy};
 use ursa_state::{
     StoreView,
     events::{EventFilter, EventReason, EventSeverity, EventSubject, StoredEvent},
@@ -125,13 +125,13 @@ pub(super) fn start(client: &Client, place: Installation, service: String, host:
             .or_else(|| about_service(event))
             .or_else(of_subject)
     };
-    host.tasks.spawn("kubernetes-events", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-events", TaskExitPolicy::Ignore, |cancel| {
         post_events(events, object, client, cancel)
     });
 }
 
 fn post_events(
-    events: Arc<dyn EventSource>,
+    events: Arc<dyn EventLogReader>,
     about: impl Fn(&StoredEvent) -> Option<InvolvedObject> + Send + 'static,
     client: Client,
     cancel: CancellationToken,

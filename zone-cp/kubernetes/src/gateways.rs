@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::Kind;
 use ursa_plane::{ControlPlane, ControlPlaneProcess};
-use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::TaskExitPolicy};
 use ursa_state::{ResourceChange, StoreView, events::EventRecorder};
 
 use self::{
@@ -79,7 +79,7 @@ pub(super) fn start(
         applied: BTreeMap::new(),
     };
     host.tasks
-        .spawn("gateways", OnExit::Shutdown, |cancel| keeper.run(inventory, news, cancel));
+        .spawn("gateways", TaskExitPolicy::Shutdown, |cancel| keeper.run(inventory, news, cancel));
 }
 
 struct Reconciler {

@@ -14,7 +14,7 @@ use ursa_model::{
 };
 use ursa_plane::ControlPlane;
 use ursa_state::{
-    Changeset, OpResult, PutOp, RequestId, StoreView, WriteOp, WritePrecondition,
+    Changeset, PutOp, RequestId, StoreView, WriteOp, WriteOpResult, WritePrecondition,
     events::{EventReason, EventRecorder, NewEvent},
     pieces,
 };
@@ -177,7 +177,7 @@ pub(super) async fn store(plane: &ControlPlane, events: &EventRecorder, ops: &[W
         match plane.store.propose(set).await {
             Ok(applied) => {
                 for (key, result) in keys.iter().zip(applied.results) {
-                    if let OpResult::Refused(why) = result {
+                    if let WriteOpResult::Refused(why) = result {
                         warn!(%key, %why, "it is not in the mesh yet");
                         let message = format!("it is not in the mesh yet: {why}");
                         events.record(NewEvent::new(EventReason::ResourceNotStored, key.into(), message));

@@ -30,7 +30,7 @@ use ursa_runtime::{
     Backoff, CancellationToken,
     error::ErrorChain,
     lease::{Deadline, within},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
@@ -85,7 +85,7 @@ pub(super) fn start(
         events: host.events.clone(),
     };
     host.tasks
-        .spawn("kubernetes-global-objects", OnExit::Ignore, |cancel| publisher.run(cancel));
+        .spawn("kubernetes-global-objects", TaskExitPolicy::Ignore, |cancel| publisher.run(cancel));
 }
 
 fn unreadable(error: kube::Error) -> Failure {

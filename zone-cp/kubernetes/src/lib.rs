@@ -82,7 +82,7 @@ use ursa_runtime::{lease::within, tasks::ExitStatus, tls::ServerTls};
 
 use self::active::{Active, Candidate};
 pub use self::{
-    cert_manager::{CertManager, SignError},
+    cert_manager::{CertManager, CertManagerSignError},
     checks::overlap,
     config::Config,
     restarts::WorkloadRestarter,

@@ -24,12 +24,12 @@ use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_plane::{ControlPlane, ControlPlaneProcess, SecondaryStore};
+use ursa_plane::{ControlPlane, ControlPlaneProcess, SecondaryResourceStore};
 use ursa_runtime::{
     Backoff, CancellationToken,
     error::ErrorChain,
     lease::{Deadline, passed},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::{
     Changeset, GlobalRevision, RequestId, Revision, WriteOp,
@@ -82,7 +82,7 @@ struct Progress {
 
 struct InCluster(watch::Receiver<Progress>);
 
-impl SecondaryStore for InCluster {
+impl SecondaryResourceStore for InCluster {
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>> {
         // Do not wait for the write to reach the cluster if it has only these kinds. They are generated again from the proxies, so losing
         // such a write is harmless.
@@ -136,7 +136,7 @@ pub(super) async fn start(
             access: access.clone(),
         };
         let to = to.clone();
-        host.tasks.spawn("kubernetes-watch", OnExit::Ignore, move |cancel| {
+        host.tasks.spawn("kubernetes-watch", TaskExitPolicy::Ignore, move |cancel| {
             watch.run(to, move |told| (kind, told), cancel)
         });
     }
@@ -206,8 +206,9 @@ pub(super) async fn start(
     let (progress, reached) = watch::channel(Progress::default());
     host.plane.set_secondary_store(InCluster(reached));
     let user_objects = mirror.user_objects.subscribe();
-    host.tasks
-        .spawn("kubernetes-mirror", OnExit::Shutdown, |cancel| mirror.run(told, progress, cancel));
+    host.tasks.spawn("kubernetes-mirror", TaskExitPolicy::Shutdown, |cancel| {
+        mirror.run(told, progress, cancel)
+    });
     Ok(user_objects)
 }
 

@@ -35,7 +35,7 @@ use ursa_runtime::{
     Backoff, CancellationToken,
     error::ErrorChain,
     lease::{Deadline, passed},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::StoreView;
 
@@ -209,7 +209,7 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, is_fe
             access: access.clone(),
         };
         let to = to.clone();
-        host.tasks.spawn("multi-cluster-watch", OnExit::Ignore, move |cancel| {
+        host.tasks.spawn("multi-cluster-watch", TaskExitPolicy::Ignore, move |cancel| {
             watch.run(to, move |update| (kind, update), cancel)
         });
     }
@@ -220,8 +220,9 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, is_fe
         is_federated,
         objects: BTreeMap::new(),
     };
-    host.tasks
-        .spawn("multi-cluster-services", OnExit::Ignore, |cancel| importer.run(updates, cancel));
+    host.tasks.spawn("multi-cluster-services", TaskExitPolicy::Ignore, |cancel| {
+        importer.run(updates, cancel)
+    });
 }
 
 struct Importer {

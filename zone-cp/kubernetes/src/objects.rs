@@ -13,7 +13,7 @@ use kube::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use ursa_backend::validation::{self, CandidateResource, ValidationFindings};
+use ursa_backend::validation::{self, ResourceToValidate, ValidationFindings};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     FieldViolations, Kind, Labels, Resource, ResourceKey,
@@ -392,7 +392,7 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
 
 /// Runs the validation that all writes share on a user's object, whose parsed spec is `spec`. Fields are named by their paths in the object.
 pub(super) fn validate(kind: Kind, object: &DynamicObject, spec: &Value) -> ValidationFindings {
-    let mut findings = validation::validate(&CandidateResource {
+    let mut findings = validation::validate(&ResourceToValidate {
         kind,
         mesh: mesh(kind, object),
         name: &object.name_any(),

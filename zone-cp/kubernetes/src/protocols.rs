@@ -16,7 +16,7 @@ use ursa_model::{
         mesh::{PORT_PROTOCOLS, reads_port_names},
         mesh_service::PROTOCOLS,
     },
-    port_protocol::{PortDeclaration, TCP},
+    port_protocol::{PortProtocolDeclaration, TCP},
 };
 use ursa_state::StoreView;
 
@@ -32,7 +32,7 @@ pub(super) type PodProtocols<'a> = BTreeMap<u16, (&'static str, &'a Service)>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct UndeclaredPort {
     pub(super) mesh: String,
-    pub(super) proposal: PortDeclaration,
+    pub(super) proposal: PortProtocolDeclaration,
     /// Whether the port's name would give a protocol, and the Mesh does not say yet whether names count.
     pub(super) awaits_mesh: bool,
 }
@@ -128,7 +128,7 @@ pub(super) fn apply_names(
             }
             own => undeclared.push(UndeclaredPort {
                 mesh: mesh.to_owned(),
-                proposal: PortDeclaration {
+                proposal: PortProtocolDeclaration {
                     service: service.name_any(),
                     port: port.port.unsigned_abs(),
                     protocol: of_pods

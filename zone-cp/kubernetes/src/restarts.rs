@@ -14,7 +14,7 @@ use kube::{
 };
 use parking_lot::Mutex;
 use tracing::info;
-use ursa_questions::upgrade::{UpgradeOrder, UpgradeState, is_machine};
+use ursa_questions::upgrade::{ProxyUpgradeCommand, UpgradeState, is_machine};
 use ursa_runtime::{CancellationToken, error::ErrorChain, lease::within};
 
 use crate::Config;
@@ -158,11 +158,11 @@ impl WorkloadRestarter {
     pub async fn answer(
         &self,
         mesh: &str,
-        order: UpgradeOrder,
+        order: ProxyUpgradeCommand,
         wanted: Option<&[String]>,
     ) -> Result<BTreeMap<String, UpgradeState>, String> {
         let mut workloads = self.of_mesh(mesh)?;
-        let (Some(wanted), UpgradeOrder::Upgrade(rollout)) = (wanted, order) else {
+        let (Some(wanted), ProxyUpgradeCommand::Upgrade(rollout)) = (wanted, order) else {
             workloads.retain(|unit, workload| !workload.outdated.is_empty() && wanted.is_none_or(|wanted| wanted.contains(unit)));
             return Ok(self.look(&workloads, wanted.is_none()).boxed().await);
         };

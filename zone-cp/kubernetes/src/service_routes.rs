@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::{Kind, Resource};
 use ursa_plane::{ControlPlane, ControlPlaneProcess};
-use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::OnExit};
+use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, tasks::TaskExitPolicy};
 use ursa_state::{ResourceChange, StoreView, WriteOp, events::EventRecorder};
 
 use super::{
@@ -114,7 +114,8 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, host:
             access: access.clone(),
         };
         let to = to.clone();
-        host.tasks.spawn(task, OnExit::Ignore, move |cancel| watch.run(to, tell, cancel));
+        host.tasks
+            .spawn(task, TaskExitPolicy::Ignore, move |cancel| watch.run(to, tell, cancel));
     };
     follow("gateway-routes", route_resource(HTTP_ROUTE), WatchEvent::HttpRoutes);
     follow("gateway-grpc-routes", route_resource(GRPC_ROUTE), WatchEvent::GrpcRoutes);
@@ -130,7 +131,7 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, host:
         place,
     };
     host.tasks
-        .spawn("gateway-mesh", OnExit::Shutdown, |cancel| keeper.run(heard, cancel));
+        .spawn("gateway-mesh", TaskExitPolicy::Shutdown, |cancel| keeper.run(heard, cancel));
 }
 
 struct Reconciler {

@@ -25,7 +25,7 @@ use ursa_model::{
         LabelSelector, MeshService, MeshServicePort, MeshServiceStatus, ServiceSelector, TargetPort, UnmeshedEndpoints, VirtualIp,
     },
     labels::{self, WHOLE_HEADLESS},
-    port_protocol::{self, ANNOTATION, ProtocolFields, TCP},
+    port_protocol::{self, ANNOTATION, PortProtocolFields, TCP},
     service_labels::{self, CALLS_NOT_READY, MULTI_ZONE, MULTI_ZONE_NAMESPACE, SESSION_AFFINITY, TRAFFIC_DISTRIBUTION},
 };
 use ursa_state::StoreView;
@@ -125,8 +125,8 @@ pub(super) fn declared_protocol(service: &Service, port: &ServicePort) -> Option
     port_protocol::declared(port.app_protocol.as_deref(), annotated.map(String::as_str))
 }
 
-pub(super) fn protocol_fields<'a>(service: &Service, port: &'a ServicePort) -> ProtocolFields<'a> {
-    ProtocolFields {
+pub(super) fn protocol_fields<'a>(service: &Service, port: &'a ServicePort) -> PortProtocolFields<'a> {
+    PortProtocolFields {
         number: port.port.unsigned_abs(),
         name: port.name.as_deref().unwrap_or_default(),
         target: wanted_target(port),

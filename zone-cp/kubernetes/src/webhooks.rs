@@ -38,7 +38,7 @@ use ursa_runtime::{
     error::ErrorChain,
     heartbeat,
     lease::{Deadline, passed, within},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
@@ -80,8 +80,9 @@ pub(super) fn start(
         let keeper = Reconciler::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
         // Delay readiness: users create Pods as soon as this Pod is ready, and those need sidecars.
         let starting = host.readiness.guard("webhooks");
-        host.tasks
-            .spawn("webhooks-registration", OnExit::Ignore, |cancel| keeper.run(starting, cancel));
+        host.tasks.spawn("webhooks-registration", TaskExitPolicy::Ignore, |cancel| {
+            keeper.run(starting, cancel)
+        });
     }
 }
 
@@ -100,7 +101,7 @@ fn follow_service(client: &Client, config: &Config, host: &ControlPlaneProcess) 
         Update::Deleted(_) => false,
     };
     let (publisher, has_service) = watch::channel(None);
-    host.tasks.spawn("webhooks-service", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("webhooks-service", TaskExitPolicy::Ignore, |cancel| async move {
         let (to, mut updates) = mpsc::channel(8);
         let publish = async {
             while let Some(exists) = updates.recv().await {

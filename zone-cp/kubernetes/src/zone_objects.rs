@@ -14,11 +14,11 @@ use ursa_questions::{
     question,
     survey::ZoneReplies,
 };
-use ursa_rest::StoredWarnings;
+use ursa_rest::ResourceWarningChecker;
 use ursa_runtime::{
     Backoff, CancellationToken, heartbeat,
     lease::{Deadline, passed},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::{GlobalRevision, ResourceCatalog};
 
@@ -104,7 +104,7 @@ fn unready(zone: Option<ZonePropagation>, policy: &Resource, selected: &[&Resour
 
 /// Asks which proxies do not run a change, and waits for them up to `wait`.
 async fn ask(plane: &ControlPlane, change: GlobalRevision, wait: Duration) -> Option<ZonePropagation> {
-    let question = question::InEffectQuery {
+    let question = question::PropagationQuery {
         change: Some(change),
         wait_ms: u64::try_from(wait.as_millis()).ok()?,
     };
@@ -119,7 +119,7 @@ struct Pass<'a> {
     plane: &'a ControlPlane,
     place: &'a Installation,
     catalog: ResourceCatalog,
-    warnings: StoredWarnings,
+    warnings: ResourceWarningChecker,
     /// The end of all waits for proxies, so that a frozen proxy does not delay each object.
     patience: Deadline,
 }
@@ -166,7 +166,7 @@ fn lacks_effect(object: &DynamicObject) -> bool {
 /// Starts the task that writes the conditions.
 pub(super) fn start(client: &Client, place: Installation, user_objects: watch::Receiver<UserObjects>, host: &ControlPlaneProcess) {
     let (client, plane) = (client.clone(), host.plane.clone());
-    host.tasks.spawn("kubernetes-conditions", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-conditions", TaskExitPolicy::Ignore, |cancel| {
         run(client, plane, place, user_objects, cancel)
     });
 }
@@ -189,7 +189,7 @@ fn run(
                 plane: &plane,
                 place: &place,
                 catalog,
-                warnings: StoredWarnings::default(),
+                warnings: ResourceWarningChecker::default(),
                 patience: Deadline::after(MAX_WAIT),
             });
             let (mut is_done, turns) = (pass.is_some(), all.iter().count() / MAX_RECOUNTS + 1);

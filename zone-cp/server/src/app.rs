@@ -18,12 +18,14 @@ use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
     serve::{self, ListenerLimits},
-    tasks::{ExitStatus, OnExit},
+    tasks::{ExitStatus, TaskExitPolicy},
     text,
     tls::{TlsVersions, read_pem},
 };
 use ursa_state::ControlPlaneRole;
-use ursa_sync::{ClientConfig, ClientParts, ClientStatus, KdsClient, SyncMetrics, client::ZoneTokenSource, quotas::QuotaGrantor};
+use ursa_sync::{
+    ClientConfig, KdsClient, KdsClientDependencies, KdsClientStatus, SyncMetrics, client::ZoneTokenSource, quotas::QuotaGrantor,
+};
 use ursa_zone_kubernetes::{DeploymentScaler, KubeCluster};
 use ursa_zone_world::world::ZoneSnapshot;
 use ursa_zone_xds::{
@@ -48,12 +50,12 @@ use crate::{
         traffic::{self as reports, TrafficReportHandler},
         zone_acks::ZoneAckSource,
     },
-    hold::RecoveryHold,
+    hold::RecoveryConfigFreeze,
     ingresses::{IngressMetrics, IngressProber, IngressReachability},
     inspection::ProxyInspector,
     metrics::XdsMetrics,
     monitoring, own_keys,
-    proxy_metrics::ProxyRevisions,
+    proxy_metrics::ProxyRevisionCollector,
     quotas::RateLimiter,
     reconcile::ZoneReconciler,
     recovery,
@@ -185,7 +187,7 @@ async fn serve(
     host.registry.lock().register_collector(Box::new(CaExpiry(world_views.clone())));
     host.registry
         .lock()
-        .register_collector(Box::new(ProxyRevisions(connections.clone())));
+        .register_collector(Box::new(ProxyRevisionCollector(connections.clone())));
     let (global, status) = config.is_federated().then(|| client(host, &zone, config)).transpose()?.unzip();
     let checked = world_views.clone();
     host.add_check("token-binding", move || {
@@ -207,8 +209,10 @@ async fn serve(
         sign: signers(VaultClient::new(&config.vault)?, cluster.map(KubeCluster::cert_manager)),
         other_zones: zone_acks.clone(),
     };
-    host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
-    host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
+    host.tasks
+        .spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
+    host.tasks
+        .spawn("ingress-probes", TaskExitPolicy::Shutdown, |cancel| prober.run(cancel));
     let desk = AdminRequestBroker::default();
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone(), store.clone())?;
     let inspection = Arc::new(
@@ -274,7 +278,8 @@ async fn serve(
     .await?;
     if let Some(client) = global {
         host.show_pending_deletions(client.deletions());
-        host.tasks.spawn("kds-client", OnExit::Shutdown, move |cancel| client.run(cancel));
+        host.tasks
+            .spawn("kds-client", TaskExitPolicy::Shutdown, move |cancel| client.run(cancel));
     }
     serving.ready();
     if let Some(cluster) = cluster {
@@ -287,7 +292,8 @@ async fn serve(
 /// Ends the streams of revoked proxies, and reports the tokens of the zone and its proxies.
 fn watch_tokens(host: &ControlPlaneProcess, config: &Config, registrar: &DataplaneRegistrar) {
     let (uses, views) = (registrar.tokens.uses.clone(), host.plane.store.subscribe());
-    host.tasks.spawn("revocations", OnExit::Ignore, |cancel| uses.follow(views, cancel));
+    host.tasks
+        .spawn("revocations", TaskExitPolicy::Ignore, |cancel| uses.follow(views, cancel));
     let (uses, file) = (registrar.tokens.uses.clone(), config.global.token_file.clone());
     host.set_token_source(move || {
         let own = file.as_ref().and_then(|file| describe(&text::read(file, MAX_TOKEN_FILE).ok()?));
@@ -314,26 +320,29 @@ fn count_traffic(
         let (last, to) = (callers.clone(), store.clone());
         host.write_before_stop(async move { last.save(&*to, true).await });
         host.tasks
-            .spawn("traffic-callers", OnExit::Shutdown, |cancel| callers.run(store, cancel));
+            .spawn("traffic-callers", TaskExitPolicy::Shutdown, |cancel| callers.run(store, cancel));
     }
     if settings.prometheus {
         traffic.register(&mut host.registry.lock());
     }
     if let Some(exporter) = OtlpExporter::new(&traffic, &settings.otlp)? {
-        host.tasks.spawn("traffic-otlp", OnExit::Shutdown, |cancel| exporter.run(cancel));
+        host.tasks
+            .spawn("traffic-otlp", TaskExitPolicy::Shutdown, |cancel| exporter.run(cancel));
     }
     let (watching, saving, events) = (traffic.clone(), traffic.clone(), host.events.clone());
     let views = host.plane.store.subscribe();
+    host.tasks.spawn("traffic", TaskExitPolicy::Shutdown, |cancel| {
+        watching.run(worlds, views, events, cancel)
+    });
     host.tasks
-        .spawn("traffic", OnExit::Shutdown, |cancel| watching.run(worlds, views, events, cancel));
-    host.tasks.spawn("traffic-history", OnExit::Shutdown, |cancel| saving.save(cancel));
+        .spawn("traffic-history", TaskExitPolicy::Shutdown, |cancel| saving.save(cancel));
     Ok(traffic)
 }
 
 /// The dependencies of the data-plane server.
 struct Proxies {
     registrar: DataplaneRegistrar,
-    hold: RecoveryHold,
+    hold: RecoveryConfigFreeze,
     connections: ProxyRegistry,
     worlds: watch::Receiver<Arc<ZoneSnapshot>>,
     generator: Arc<dyn ProxyConfigGenerator>,
@@ -409,7 +418,7 @@ async fn serve_proxies(host: &ControlPlaneProcess, zone: &ZoneName, address: Soc
     let limiter = RateLimiter::new(registrar.clone(), quotas).for_ingresses(connections.clone());
     limiter.register(&mut host.registry.lock());
     let taking = limiter.clone();
-    host.tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
+    host.tasks.spawn("quotas", TaskExitPolicy::Shutdown, |cancel| taking.run(cancel));
     let holds = scaler.map(|scaler| RequestHoldService {
         registrar: registrar.clone(),
         starter: ServiceActivator {
@@ -437,7 +446,8 @@ async fn serve_proxies(host: &ControlPlaneProcess, zone: &ZoneName, address: Soc
         hold,
     };
     let views = host.plane.store.subscribe();
-    host.tasks.spawn("insights", OnExit::Shutdown, |cancel| insights.run(views, cancel));
+    host.tasks
+        .spawn("insights", TaskExitPolicy::Shutdown, |cancel| insights.run(views, cancel));
     let (names, addresses) = host.tls.dns_and_ip_sans();
     let sans: Vec<String> = names.into_iter().chain(addresses.iter().map(ToString::to_string)).collect();
     let nodes = host.plane.store.clone();
@@ -493,7 +503,7 @@ async fn serve_monitoring(host: &ControlPlaneProcess, config: &Config, worlds: w
         Ok(listener) => {
             let (router, serving) = (monitoring::router(worlds), host.tasks.clone());
             info!(server = "monitoring", address = %listener.local_addr().unwrap_or(address), "listening");
-            host.tasks.spawn("monitoring", OnExit::Shutdown, move |cancel| {
+            host.tasks.spawn("monitoring", TaskExitPolicy::Shutdown, move |cancel| {
                 serve::http(listener, router, ListenerLimits::default(), serving, cancel)
             });
         }
@@ -508,7 +518,7 @@ async fn serve_monitoring(host: &ControlPlaneProcess, config: &Config, worlds: w
 }
 
 /// Builds the client of the global control plane.
-fn client(host: &ControlPlaneProcess, zone: &ZoneName, config: &Config) -> Result<(KdsClient, watch::Receiver<ClientStatus>)> {
+fn client(host: &ControlPlaneProcess, zone: &ZoneName, config: &Config) -> Result<(KdsClient, watch::Receiver<KdsClientStatus>)> {
     let ca_pem = match &config.global.ca_file {
         Some(file) => Some(read_pem(file).context("global.ca_file")?),
         None => None,
@@ -533,7 +543,7 @@ fn client(host: &ControlPlaneProcess, zone: &ZoneName, config: &Config) -> Resul
             keepalive: KEEPALIVE,
             compress: false,
         },
-        ClientParts {
+        KdsClientDependencies {
             source: host.plane.source(),
             sink: Arc::new(host.plane.clone()),
             stages: host.stages.clone(),

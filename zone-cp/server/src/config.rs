@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use ursa_model::{Resource, ZoneName};
 use ursa_plane::commands::{NodeConfig, NodeSettings};
 use ursa_plane::config::{
-    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, HistoryConfig, LinksConfig, ListenConfig, NodeIdConfig, ServerTlsConfig,
-    StoreLimits,
+    AuthConfig, ClusterSettings, EncryptionConfig, EventsConfig, ExternalLinksConfig, HistoryConfig, ListenConfig, NodeIdConfig,
+    ServerTlsConfig, StoreLimits,
 };
 use ursa_runtime::{
     address::{self, host_port},
@@ -49,7 +49,7 @@ pub struct Config {
     pub api: ListenConfig,
     pub login: AuthConfig,
     /// Links to logs, traces and dashboards, which the GUI shows beside a service.
-    pub links: LinksConfig,
+    pub links: ExternalLinksConfig,
     /// The server for proxies: bootstrap and xDS.
     pub dp_server: ListenConfig,
     /// Service discovery for Prometheus, plain HTTP. Default: port 5676 at the address of `dp_server`; off in Kubernetes.
@@ -134,7 +134,7 @@ impl Default for Config {
             store: StoreLimits::default(),
             api: ListenConfig::everywhere(5682),
             login: AuthConfig::default(),
-            links: LinksConfig::default(),
+            links: ExternalLinksConfig::default(),
             dp_server: ListenConfig::everywhere(5678),
             monitoring: None,
             diagnostics: ListenConfig::everywhere(5680),

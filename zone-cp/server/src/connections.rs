@@ -26,9 +26,9 @@ use ursa_runtime::{lease::within, throttle::LogThrottle};
 use ursa_state::GlobalRevision;
 use ursa_zone_world::{
     called::{CalledDestinations, WorkloadId},
-    changes::DependencyTopic,
+    changes::ConfigDependencyKey,
     directory::DnsRecords,
-    proxy::{NewStream, ProxyId, ProxyProcess, ProxyStream, ProxyStreams},
+    proxy::{NewProxyStream, ProxyId, ProxyStream, ProxyStreams, SidecarProcessIdentity},
     reads::ConfigDependencies,
     world::{MeshSnapshot, ZoneSnapshot},
 };
@@ -57,7 +57,7 @@ pub(crate) use stale::Stale;
 pub struct ProxyConnection {
     /// An increasing number that tells the streams of one proxy apart.
     pub stream: u64,
-    pub new: Arc<NewStream>,
+    pub new: Arc<NewProxyStream>,
     state: Arc<StreamState>,
 }
 
@@ -255,7 +255,7 @@ impl ProxyRegistry {
     }
 
     /// Whether the configuration of any connected proxy depends on this topic (a part of the mesh).
-    pub(crate) fn is_read(&self, mesh: &str, topic: &DependencyTopic) -> bool {
+    pub(crate) fn is_read(&self, mesh: &str, topic: &ConfigDependencyKey) -> bool {
         self.0.interests.lock().is_read(mesh, topic)
     }
 
@@ -287,7 +287,7 @@ impl ProxyRegistry {
     ///
     /// # Errors
     /// Returns [`ProxyNameConflict`] if another process is connected under this proxy name and may not be replaced now.
-    pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<ProxyNameConflict>> {
+    pub fn check(&self, proxy: &ProxyId, peer: &SidecarProcessIdentity) -> Result<(), Box<ProxyNameConflict>> {
         match self.now().get(proxy) {
             Some(incumbent) => self.0.contests.lock().check(proxy, &incumbent.new.peer, peer),
             None => Ok(()),
@@ -298,7 +298,7 @@ impl ProxyRegistry {
     ///
     /// # Errors
     /// Returns [`ProxyNameConflict`] if another process is connected under this proxy name and may not be replaced now.
-    pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<StreamRegistration, Box<ProxyNameConflict>> {
+    pub fn register(&self, proxy: ProxyId, new: NewProxyStream) -> Result<StreamRegistration, Box<ProxyNameConflict>> {
         if let Some(incumbent) = self.now().get(&proxy) {
             self.0.contests.lock().swap(&proxy, &incumbent.new.peer, &new.peer)?;
         }

@@ -20,7 +20,7 @@ pub(crate) enum Phase {
 
 /// Keeps new configuration from running proxies while their zone recovers. By default it holds none. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct RecoveryHold(Arc<State>);
+pub struct RecoveryConfigFreeze(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -34,10 +34,10 @@ struct State {
 pub(crate) struct Ticket {
     pub(crate) phase: watch::Receiver<Phase>,
     /// The hold, until the proxy has the newest roots.
-    waiting: Option<RecoveryHold>,
+    waiting: Option<RecoveryConfigFreeze>,
 }
 
-impl RecoveryHold {
+impl RecoveryConfigFreeze {
     pub(crate) fn phase(&self) -> Phase {
         *self.0.phase.borrow()
     }

@@ -35,7 +35,7 @@ use ursa_runtime::{
 use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 use ursa_zone_world::{
     addresses::{DistanceByZone, IngressKey, UnreachableIngresses, ZoneDistance, authority},
-    changes::DependencyTopic,
+    changes::ConfigDependencyKey,
     world::{MeshSnapshot, ZoneSnapshot},
 };
 
@@ -237,7 +237,7 @@ fn wanted(world: &ZoneSnapshot, connections: &ProxyRegistry) -> Ingresses {
         for (socket, ingress) in ingresses_of(mesh) {
             // A zone that is reachable only through a relay zone also probes its own ingress through that relay. This detects a missing
             // tunnel before any call fails.
-            if ingress.zone == mesh.zone || connections.is_read(name, &DependencyTopic::Ingresses(ingress.zone.clone())) {
+            if ingress.zone == mesh.zone || connections.is_read(name, &ConfigDependencyKey::Ingresses(ingress.zone.clone())) {
                 wanted.entry(socket).or_insert(ingress);
             }
         }

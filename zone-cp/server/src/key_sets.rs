@@ -26,7 +26,7 @@ use ursa_model::{
     kind::mesh_jwt::{self, ClientAuth, DISCOVERY, JwtConf, LoginEndpoints},
 };
 use ursa_runtime::{error::ErrorChain, fs, lease::Deadline, tls, web::HttpsFetcher};
-use ursa_zone_world::{external_sources::KeySets, world::ZoneSnapshot};
+use ursa_zone_world::{external_sources::JwksByUrl, world::ZoneSnapshot};
 
 /// Polling interval. It is short because some issuers (Keycloak) sign with a new key immediately,
 /// and those tokens get 401 until the key is fetched. Polling is needed because Envoy does not
@@ -56,7 +56,7 @@ pub struct JwksFetcher {
     fetch: FetchUrlFn,
     file: Option<PathBuf>,
     wanted: BTreeSet<String>,
-    sets: Arc<KeySets>,
+    sets: Arc<JwksByUrl>,
     /// The last error for each URL that cannot be fetched.
     failures: BTreeMap<String, Failure>,
     /// The value of [`JwksFetcher::problems`] after the last round of fetches.
@@ -100,7 +100,7 @@ impl JwksFetcher {
     }
 
     /// Returns the current key sets.
-    pub fn sets(&self) -> Arc<KeySets> {
+    pub fn sets(&self) -> Arc<JwksByUrl> {
         self.sets.clone()
     }
 

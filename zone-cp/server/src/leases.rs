@@ -22,7 +22,7 @@ use ursa_state::{
 };
 use ursa_zone_world::{
     phase::{self, ProxyPhase},
-    proxy::{ProxyId, ProxyProcess},
+    proxy::{ProxyId, SidecarProcessIdentity},
 };
 
 use crate::connections::ConnectedProxies;
@@ -63,7 +63,7 @@ pub(crate) struct Leases {
 struct Away {
     since: Instant,
     /// The proxy process that disconnected. `None` if this control plane did not see the disconnect.
-    left: Option<ProxyProcess>,
+    left: Option<SidecarProcessIdentity>,
     /// Whether the proxy was the last one of its service, and announced its stop.
     has_announced_stop: bool,
 }

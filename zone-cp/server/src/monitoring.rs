@@ -25,7 +25,7 @@ use ursa_model::{
     kind::mesh_metric::{MetricConf, PrometheusBackend, TlsMode},
     labels,
 };
-use ursa_policy::MatchingContext;
+use ursa_policy::PolicyMatchingContext;
 use ursa_runtime::{
     lease::{Deadline, within},
     serve::ShutdownSignal,
@@ -124,7 +124,7 @@ fn assignments(world: &ZoneSnapshot, client: &str) -> Vec<Value> {
     let mut found = Vec::new();
     let mut named = BTreeSet::new();
     for mesh in world.meshes.values() {
-        let rules = MatchingContext {
+        let rules = PolicyMatchingContext {
             name: &mesh.mesh,
             policies: &mesh.policies,
             destinations: &mesh.destinations,

@@ -5,12 +5,12 @@ use std::time::Duration;
 use ursa_backend::proxy_signing;
 use ursa_model::Kind;
 use ursa_plane::{ControlPlane, ControlPlaneProcess};
-use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline, tasks::OnExit};
+use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline, tasks::TaskExitPolicy};
 
 /// Starts the task. Call it before the zone connects, so that a rotation that the zone has missed ends its older keys too.
 pub(crate) fn start(host: &ControlPlaneProcess) {
     let plane = host.plane.clone();
-    host.tasks.spawn("own-keys", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("own-keys", TaskExitPolicy::Ignore, |cancel| async move {
         cancel.run_until_cancelled(follow(plane)).await;
     });
 }

@@ -12,9 +12,9 @@ use crate::{connections::ProxyRegistry, inspection::in_effect::revisions};
 
 /// The collector for the proxies' revisions. At each scrape it reads them from the connection registry.
 #[derive(Debug)]
-pub struct ProxyRevisions(pub ProxyRegistry);
+pub struct ProxyRevisionCollector(pub ProxyRegistry);
 
-impl Collector for ProxyRevisions {
+impl Collector for ProxyRevisionCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let (published, lags) = (self.0.published(), self.0.lags());

@@ -1,5 +1,5 @@
 //! Envoy's rate limit service for MeshGlobalRateLimit, served on the ADS port. A proxy calls it
-//! with the [`RateLimitTerms`] for each limited request, and learns whether the request is allowed.
+//! with the [`RateLimitParams`] for each limited request, and learns whether the request is allowed.
 //!
 //! The zone reserves its part of a shared quota from the global control plane in advance ([`stock`]), so a request rarely waits. While the
 //! global control plane is unreachable, the zone keeps using its last share of the quota. While the zone control plane is unreachable,
@@ -29,7 +29,7 @@ use ursa_sync::quotas::{MAX_QUOTAS_PER_REQUEST, QuotaGrantor};
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::{
     ingress,
-    quotas::{KEY, RateLimitTerms},
+    quotas::{KEY, RateLimitParams},
     rate_limits::{self, RateLimitRequest, RateLimitResponse, RateLimitService},
 };
 
@@ -194,7 +194,7 @@ impl Inner {
     }
 
     /// Whether a request may pass.
-    async fn decide(&self, mesh: &str, terms: &RateLimitTerms) -> Result<QuotaDecision, Status> {
+    async fn decide(&self, mesh: &str, terms: &RateLimitParams) -> Result<QuotaDecision, Status> {
         let quota = terms.quota(mesh);
         let mut waiting: Option<Waiting<'_>> = None;
         loop {
@@ -255,8 +255,8 @@ impl RateLimitService for RateLimiter {
                 .await;
             return Ok(Response::new(ingress::answer(cluster)));
         }
-        let limits: Option<Vec<RateLimitTerms>> =
-            rate_limits::told(question, KEY).and_then(|told| told.into_iter().map(RateLimitTerms::parse).collect());
+        let limits: Option<Vec<RateLimitParams>> =
+            rate_limits::told(question, KEY).and_then(|told| told.into_iter().map(RateLimitParams::parse).collect());
         let limits = limits.ok_or_else(|| Status::invalid_argument("a request that names no quota"))?;
         let (mut is_refused, mut headers) = (false, Vec::new());
         let of_all = limits.len();
@@ -278,7 +278,7 @@ impl RateLimitService for RateLimiter {
 }
 
 /// Returns the headers of a refusal: the policy's own, and `retry-after`.
-fn of_refusal(terms: &RateLimitTerms, again_ms: u64) -> Vec<(String, String)> {
+fn of_refusal(terms: &RateLimitParams, again_ms: u64) -> Vec<(String, String)> {
     const RETRY_AFTER: &str = "retry-after";
     let mut headers = terms.headers.clone();
     if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(RETRY_AFTER)) {

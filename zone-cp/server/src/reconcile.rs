@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use ursa_backend::fleet;
 use ursa_model::{Timestamp, ZoneName};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
-use ursa_state::{Changeset, ObservedTier, OpResult, RequestId, StoreView, WriteOp, events::EventRecorder, pieces};
+use ursa_state::{Changeset, ObservedStateStore, RequestId, StoreView, WriteOp, WriteOpResult, events::EventRecorder, pieces};
 use ursa_zone_world::{
     called::day,
     proxy::ProxyId,
@@ -53,7 +53,7 @@ pub struct ZoneReconciler {
     pub store: Arc<dyn ChangesetProposer>,
     pub worlds: watch::Sender<Arc<ZoneSnapshot>>,
     /// The in-memory state that holds the Workload resources.
-    pub observed: ObservedTier,
+    pub observed: ObservedStateStore,
     pub events: EventRecorder,
     /// The file in which the keys of JWT issuers are saved, so that they survive a restart.
     pub issuer_keys: Option<PathBuf>,
@@ -234,7 +234,7 @@ impl ZoneReconciler {
                     // An operation that the store rejected is not retried here. If it is still needed, the next run of the reconciler
                     // derives it again.
                     for result in &applied.results {
-                        if let OpResult::Refused(why) = result {
+                        if let WriteOpResult::Refused(why) = result {
                             warn!(zone = %self.zone, %why, "a derived resource was refused");
                         }
                     }

@@ -1,7 +1,7 @@
 //! Brings a zone back that has lost its data, while its proxies keep serving calls.
 //!
 //! The zone keeps a recovery kit at the global control plane ([`kit`]). A new or restored store takes the kit before it syncs. Running
-//! proxies then keep their configuration ([`RecoveryHold`]) through these steps:
+//! proxies then keep their configuration ([`RecoveryConfigFreeze`]) through these steps:
 //!
 //! 1. They reconnect. Until all have, the zone's services would lack endpoints, so the zone sends nothing to the global control plane.
 //! 2. They get the new root certificate beside the old ones, and so do the other zones.
@@ -28,12 +28,12 @@ use ursa_proto::peer::RecoveryKit;
 use ursa_runtime::{
     Backoff,
     lease::{Deadline, within},
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
     tls::ServerCa,
 };
-use ursa_state::{Changeset, OpResult, RequestId, StoreView, WriteOp};
+use ursa_state::{Changeset, RequestId, StoreView, WriteOp, WriteOpResult};
 use ursa_sync::{
-    ClientStatus, KdsClient,
+    KdsClient, KdsClientStatus,
     client::{RecoveryKitHandler, RecoveryKitUploader, ZoneAcks},
 };
 use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
@@ -41,7 +41,7 @@ use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
 use self::{kit::Kit, record::Record};
 use crate::{
     config::Config,
-    hold::{Phase, RecoveryHold},
+    hold::{Phase, RecoveryConfigFreeze},
     standby,
 };
 
@@ -68,7 +68,7 @@ struct Recovering {
     zone: ZoneName,
     plane: ControlPlane,
     tasks: TaskGroup,
-    hold: RecoveryHold,
+    hold: RecoveryConfigFreeze,
     /// Whether the zone loads and saves its kit.
     has_kit: bool,
     /// The CA of this node's servers, if it was generated here.
@@ -82,7 +82,7 @@ struct Recovering {
 
 /// A zone's connection to its global control plane.
 struct Global {
-    status: watch::Receiver<ClientStatus>,
+    status: watch::Receiver<KdsClientStatus>,
     acks: ZoneAcks,
 }
 
@@ -91,9 +91,13 @@ pub(crate) fn start(
     host: &ControlPlaneProcess,
     config: &Config,
     worlds: watch::Receiver<Arc<ZoneSnapshot>>,
-    client: Option<(&KdsClient, watch::Receiver<ClientStatus>)>,
-) -> RecoveryHold {
-    let (hold, view, zone) = (RecoveryHold::default(), host.plane.store.view(), worlds.borrow().zone.clone());
+    client: Option<(&KdsClient, watch::Receiver<KdsClientStatus>)>,
+) -> RecoveryConfigFreeze {
+    let (hold, view, zone) = (
+        RecoveryConfigFreeze::default(),
+        host.plane.store.view(),
+        worlds.borrow().zone.clone(),
+    );
     // Kubernetes has all data of such a zone.
     if config.kubernetes.enabled {
         return hold;
@@ -122,7 +126,7 @@ pub(crate) fn start(
     });
     let global = client.map(|(client, status)| {
         let (saving, kits) = (recovering.clone(), client.recover_with(recovering.clone()));
-        host.tasks.spawn("recovery-kit", OnExit::Ignore, |cancel| async move {
+        host.tasks.spawn("recovery-kit", TaskExitPolicy::Ignore, |cancel| async move {
             cancel.run_until_cancelled(saving.save_kits(kits)).await;
         });
         let acks = client.zone_acks();
@@ -130,7 +134,7 @@ pub(crate) fn start(
     });
     let checked = recovering.clone();
     host.add_check("recovery", move || checked.findings());
-    host.tasks.spawn("recovery", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("recovery", TaskExitPolicy::Ignore, |cancel| async move {
         cancel.run_until_cancelled(Box::pin(recovering.run(worlds, global))).await;
     });
     hold
@@ -165,7 +169,7 @@ impl Recovering {
         let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), ops);
         set.actor = ursa_backend::CONTROL_PLANE.into();
         for result in self.plane.propose_to_store(set).await.map_err(|error| error.to_string())?.results {
-            if let OpResult::Refused(why) = result {
+            if let WriteOpResult::Refused(why) = result {
                 warn!(%why, "a resource of the recovery kit was refused");
             }
         }

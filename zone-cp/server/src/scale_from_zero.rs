@@ -17,7 +17,7 @@ use ursa_model::{ResourceKey, kind::mesh_service::ServiceState, labels};
 use ursa_runtime::{
     error::ErrorChain,
     lease::within,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_state::events::{EventReason, EventRecorder, NewEvent};
 use ursa_zone_world::{proxy::ProxyId, services::scaled_deployment, world::ZoneSnapshot};
@@ -102,11 +102,12 @@ impl ServiceActivator {
         starts.insert(service.key.clone(), done.clone());
         drop(starts);
         let (starter, release) = (self.clone(), done.clone());
-        self.tasks.spawn("scale-from-zero", OnExit::Ignore, move |cancel| async move {
-            cancel.run_until_cancelled(starter.run(&service, &release)).await;
-            starter.starts.lock().remove(&service.key);
-            release.cancel();
-        });
+        self.tasks
+            .spawn("scale-from-zero", TaskExitPolicy::Ignore, move |cancel| async move {
+                cancel.run_until_cancelled(starter.run(&service, &release)).await;
+                starter.starts.lock().remove(&service.key);
+                release.cancel();
+            });
         done
     }
 

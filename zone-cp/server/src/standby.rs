@@ -18,7 +18,7 @@ use ursa_runtime::{
     Backoff, ReadinessGuard,
     address::host_port,
     lease::{Deadline, within},
-    tasks::{ExitStatus, OnExit, StopReason, TaskGroup},
+    tasks::{ExitStatus, ProcessStopReason, TaskExitPolicy, TaskGroup},
 };
 use ursa_store::{MemberChange, RaftRole, Store};
 
@@ -47,7 +47,7 @@ pub async fn turn(host: &ControlPlaneProcess, ports: &[SocketAddr], serving: Rea
     }
     let (mut serving, mut relay) = (Some(serving), None);
     let voting = store.clone();
-    host.tasks.spawn("vote", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("vote", TaskExitPolicy::Ignore, |cancel| async move {
         tokio::select! {
             () = cancel.cancelled() => {}
             () = vote(&voting) => {}
@@ -126,7 +126,7 @@ pub fn keep(host: &ControlPlaneProcess) {
         return;
     }
     let run = host.tasks.clone();
-    host.tasks.spawn(ACTIVE, OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn(ACTIVE, TaskExitPolicy::Ignore, |cancel| async move {
         let node = store.status().node_id;
         let mut leader = store.leader();
         let replaced = async {
@@ -155,12 +155,12 @@ pub fn keep(host: &ControlPlaneProcess) {
 
 /// Stops all tasks, so that the control plane starts again within this process.
 pub(crate) fn restart(tasks: &TaskGroup) {
-    tasks.stop(StopReason::Ended { task: ACTIVE.to_owned() });
+    tasks.stop(ProcessStopReason::Ended { task: ACTIVE.to_owned() });
 }
 
 /// Whether the tasks stopped for a restart, as when another node became active, and none of them is still running.
 pub fn stands_by(status: &ExitStatus) -> bool {
-    matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
+    matches!(&status.reason, ProcessStopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }
 
 /// Returns the hosts of all nodes that share the store, taken from their Raft addresses. The list
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn only_a_node_that_was_replaced_stands_by() {
         let ended = |task: &str, left: &[&str]| ExitStatus {
-            reason: StopReason::Ended { task: task.to_owned() },
+            reason: ProcessStopReason::Ended { task: task.to_owned() },
             still_running: left.iter().map(|name| (*name).to_owned()).collect(),
             forced: false,
         };
@@ -204,7 +204,7 @@ mod tests {
         assert!(!stands_by(&ended(ACTIVE, &["api"])), "its port may still be taken");
         assert!(!stands_by(&ended("api", &[])));
         let told = ExitStatus {
-            reason: StopReason::Signal("SIGTERM"),
+            reason: ProcessStopReason::Signal("SIGTERM"),
             ..ended(ACTIVE, &[])
         };
         assert!(!stands_by(&told));

@@ -6,7 +6,7 @@ use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use ursa_model::{Kind, ResourceKey};
 use ursa_plane::ControlPlane;
 use ursa_state::{
-    ApplyOutcome, Changeset, OpError, OpResult,
+    ApplyOutcome, Changeset, WriteOpError, WriteOpResult,
     events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
@@ -62,8 +62,8 @@ fn not_stored(keys: &[ResourceKey], answer: &Result<ApplyOutcome, String>) -> (u
         (Ok(applied), _) => {
             let refused = keys.iter().zip(&applied.results).filter_map(|(key, result)| match result {
                 // A concurrent write won. The resource is derived again from the new state.
-                OpResult::Refused(OpError::Conflict { .. }) => None,
-                OpResult::Refused(why) => Some(report(EventSubject::from(key), &why.to_string())),
+                WriteOpResult::Refused(WriteOpError::Conflict { .. }) => None,
+                WriteOpResult::Refused(why) => Some(report(EventSubject::from(key), &why.to_string())),
                 _ => None,
             });
             let reports: Vec<NewEvent> = refused.collect();
@@ -89,12 +89,12 @@ mod tests {
                 ..ApplyOutcome::default()
             })
         };
-        let refused = OpResult::Refused(OpError::Missing(key("b")));
-        let (count, reports) = not_stored(&keys, &answer(vec![OpResult::Deleted(1), refused]));
+        let refused = WriteOpResult::Refused(WriteOpError::Missing(key("b")));
+        let (count, reports) = not_stored(&keys, &answer(vec![WriteOpResult::Deleted(1), refused]));
         assert_eq!((count, reports.len()), (1, 1));
         assert_eq!(reports[0].subject, EventSubject::from(&key("b")));
         let (key, have, want) = (key("a"), 2, 1);
-        let late = OpResult::Refused(OpError::Conflict { key, have, want });
-        assert_eq!(not_stored(&keys, &answer(vec![late, OpResult::Unchanged])), (0, Vec::new()));
+        let late = WriteOpResult::Refused(WriteOpError::Conflict { key, have, want });
+        assert_eq!(not_stored(&keys, &answer(vec![late, WriteOpResult::Unchanged])), (0, Vec::new()));
     }
 }

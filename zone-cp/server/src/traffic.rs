@@ -32,11 +32,11 @@ use ursa_traffic::{
     coverage::CoveredPeriods,
     detector::AnomalyDetector,
     findings::BaselineAcceptance,
-    history::{HistoryAccumulator, HistoryResolution},
+    history::{TrafficHistoryAccumulator, TrafficHistoryResolution},
     ledger::{EdgeTraffic, MAX_EDGES, ReportingProxy},
     monitor::{self, ChangedConfigParts, MINUTE, TrafficMonitor},
     outage,
-    outside::{OutsideHost, OutsideProtocol, POD_SUFFIX, host_of_cluster},
+    outside::{DetectedPassthroughProtocol, POD_SUFFIX, PassthroughHostTraffic, host_of_cluster},
     picture::MissingZone,
 };
 use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
@@ -215,9 +215,12 @@ impl TrafficCollector {
 
     /// Renames the hosts of a report that are Pods of the mesh. A sidecar takes them for hosts outside of it.
     fn name_pods<'a>(&self, world: &ZoneSnapshot, report: &'a TrafficReport) -> Cow<'a, TrafficReport> {
-        let name = |host: &OutsideHost| {
+        let name = |host: &PassthroughHostTraffic| {
             // A MeshPassthrough needs the name of a host whose protocol it has detected.
-            let address = host.addresses.first().filter(|_| host.protocol == OutsideProtocol::Unknown)?;
+            let address = host
+                .addresses
+                .first()
+                .filter(|_| host.protocol == DetectedPassthroughProtocol::Unknown)?;
             let pod = world.mesh(&report.mesh)?.pods.at(*address)?;
             Some(format!("{}{POD_SUFFIX}", self.caller(&pod.resource)))
         };
@@ -362,7 +365,7 @@ impl TrafficCollector {
         if let Some(callers) = self.callers.as_ref().filter(|_| query.remembered) {
             let (from, history) = match query.needs_history() {
                 true => {
-                    let HistoryAccumulator { tier, from, .. } = HistoryAccumulator::new(query.clone(), window.until);
+                    let TrafficHistoryAccumulator { tier, from, .. } = TrafficHistoryAccumulator::new(query.clone(), window.until);
                     (from, self.archive.coverage(tier).await)
                 }
                 false => (window.until.saturating_sub(query.window), CoveredPeriods::default()),
@@ -434,7 +437,11 @@ impl TrafficCollector {
             let goes_on = ticker.tick().await;
             self.is_closed.store(!goes_on, Ordering::Release);
             let now = seconds();
-            let before = if goes_on { HistoryResolution::Minutes.begin(now) } else { u64::MAX };
+            let before = if goes_on {
+                TrafficHistoryResolution::Minutes.begin(now)
+            } else {
+                u64::MAX
+            };
             if std::mem::replace(&mut saved, before) == before {
                 continue;
             }

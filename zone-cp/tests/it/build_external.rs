@@ -12,7 +12,7 @@ use ursa_zone_envoy::{
     },
     plan_tracked,
 };
-use ursa_zone_world::{addresses::IpAndPort, changes::DependencyTopic, proxy::ProxyId};
+use ursa_zone_world::{addresses::IpAndPort, changes::ConfigDependencyKey, proxy::ProxyId};
 
 use crate::{
     demo::names,
@@ -197,7 +197,7 @@ fn egress_address_change_rebuilds_only_external_callers() {
     zone.put_egress("127.0.1.31", 10002);
     let second = zone.next_world(&first);
     let changes = &second.changes[MESH];
-    assert!(changes.topics.contains(&DependencyTopic::Egresses));
+    assert!(changes.topics.contains(&ConfigDependencyKey::Egresses));
     let is_concerned = |name: &str| {
         plan_tracked(&first, &ProxyId::new(MESH, name), &ProxyConfigEncoder::default())
             .unwrap()

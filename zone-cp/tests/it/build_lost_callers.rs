@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_model::Kind;
 use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_xds::{
-    guards::{GuardVersions, NarrowedChains},
+    guards::{GuardVersions, RestrictedFilterChains},
     snapshot::XdsType,
 };
 
@@ -20,7 +20,7 @@ fn permit(zone: &mut ZoneFixture, name: &str, lists: Value) {
 
 /// Makes a change, and returns the positions of the proxy's chains that lose a caller by it.
 fn narrowed(zone: &mut ZoneFixture, proxy: &str, change: impl FnOnce(&mut ZoneFixture)) -> Vec<usize> {
-    let (encoder, mut chains) = (ProxyConfigEncoder::default(), NarrowedChains::default());
+    let (encoder, mut chains) = (ProxyConfigEncoder::default(), RestrictedFilterChains::default());
     let before = GuardVersions::of(&zone.snapshot(proxy, &encoder));
     change(zone);
     let after = zone.snapshot(proxy, &encoder);

@@ -13,7 +13,7 @@ use ursa_zone_envoy::{
 };
 use ursa_zone_world::{
     called::{CalledDestinations, WorkloadId},
-    demand::OnDemandState,
+    demand::OnDemandDiscoveryState,
     directory::HEADLESS,
     proxy::{ProxyId, SidecarFiles},
     reads::ConfigDependencies,
@@ -78,10 +78,10 @@ fn put_service_at(zone: &mut ZoneFixture, name: &str, (address, port): (&str, u1
 
 fn build(world: &ZoneSnapshot, asked: &[&str]) -> (ProxySnapshot, ConfigDependencies) {
     let asked = asked.iter().map(|address| address.parse().unwrap());
-    let demand = OnDemandState {
+    let demand = OnDemandDiscoveryState {
         asked: asked.clone().collect(),
         released: asked.collect(),
-        ..OnDemandState::default()
+        ..OnDemandDiscoveryState::default()
     };
     let proxy = ProxyId::new(MESH, "web-1");
     ProxyConfigEncoder::default().generate(world, &proxy, Some(&demand), None).unwrap()

@@ -504,7 +504,7 @@ fn with_spire_a_proxy_asks_the_agent_of_its_machine() {
     assert_eq!(agent.members, ClusterDiscovery::Pipe("/tmp/spire-agent/public/api.sock".into()));
     assert_eq!(agent.connect_timeout.as_secs(), 3);
 
-    let stream = ursa_zone_world::proxy::NewStream {
+    let stream = ursa_zone_world::proxy::NewProxyStream {
         spire_socket: Some("/run/agent.sock".into()),
         ..Default::default()
     };

@@ -10,7 +10,7 @@ use ursa_model::Kind;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_world::{
-    demand::{OnDemandState, OwnPorts},
+    demand::{DedicatedIngressPorts, OnDemandDiscoveryState},
     proxy::{ProxyId, SidecarFiles},
     world::ZoneSnapshot,
 };
@@ -48,11 +48,11 @@ fn zone(services: usize) -> ZoneFixture {
     zone
 }
 
-fn build(world: &ZoneSnapshot, ingress: Option<OwnPorts>) -> ProxySnapshot {
-    let demand = OnDemandState {
+fn build(world: &ZoneSnapshot, ingress: Option<DedicatedIngressPorts>) -> ProxySnapshot {
+    let demand = OnDemandDiscoveryState {
         has_all: true,
         ingress,
-        ..OnDemandState::default()
+        ..OnDemandDiscoveryState::default()
     };
     ProxyConfigEncoder::default()
         .generate(world, &ProxyId::new(MESH, "ingress"), Some(&demand), None)
@@ -60,9 +60,9 @@ fn build(world: &ZoneSnapshot, ingress: Option<OwnPorts>) -> ProxySnapshot {
         .0
 }
 
-fn called(services: usize) -> Option<OwnPorts> {
+fn called(services: usize) -> Option<DedicatedIngressPorts> {
     let ports = || (0..services).map(kri).collect();
-    Some(OwnPorts {
+    Some(DedicatedIngressPorts {
         clusters: ports(),
         chains: ports(),
         has_tables: false,

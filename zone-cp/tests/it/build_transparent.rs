@@ -10,7 +10,7 @@ use ursa_zone_envoy::{
         listener::{ConnectionHandler, ConnectionSource},
     },
 };
-use ursa_zone_world::proxy::NewStream;
+use ursa_zone_world::proxy::NewProxyStream;
 
 use crate::{
     demo::{BACKEND_EAST, BACKEND_WEST, INBOUND, names},
@@ -118,9 +118,9 @@ fn proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
         json!({"address": "198.18.0.10", "inbound": [{"port": 8080}]}),
     );
     assert_eq!(outbounds(&zone.plan("frontend-1")), []);
-    let new = NewStream {
+    let new = NewProxyStream {
         binds_outbounds: true,
-        ..NewStream::default()
+        ..NewProxyStream::default()
     };
     zone.connect_as("frontend-1", new);
     let plan = zone.plan("frontend-1");

@@ -34,7 +34,7 @@ use ursa_zone_envoy::{
 };
 use ursa_zone_world::{
     addresses::IpAndPort,
-    changes::DependencyTopic,
+    changes::ConfigDependencyKey,
     proxy::ProxyId,
     services::{is_local, selects},
     world::ZoneSnapshot,
@@ -271,7 +271,7 @@ proptest! {
         let second = zone.next_world(&first);
         let (Some(mesh), Some(changes)) = (second.mesh(MESH), second.changes.get(MESH)) else { return Ok(()) };
         for (name, (snapshot, reads)) in PROXIES.into_iter().zip(before).filter_map(|(name, built)| Some((name, built?))) {
-            if !reads.clone().into_topics().intersection(&changes.topics).all(DependencyTopic::is_of_endpoints) {
+            if !reads.clone().into_topics().intersection(&changes.topics).all(ConfigDependencyKey::is_of_endpoints) {
                 continue;
             }
             let Some(alone) = snapshot.with_endpoints_of(&second, mesh) else { continue };

@@ -16,7 +16,7 @@ use ursa_zone_cp::{
     issuer::CertificateIssuer,
 };
 use ursa_zone_world::{
-    proxy::{AdvertisedAddress, NewStream, ProxyId},
+    proxy::{AdvertisedAddress, NewProxyStream, ProxyId},
     world::{SnapshotInputs, ZoneSnapshot},
 };
 
@@ -317,12 +317,12 @@ fn connected_ingress_publishes_its_address_unless_one_is_set_manually() {
         &[("kuma.io/origin", "zone"), ("kuma.io/zone", "west")],
     );
     z.apply(vec![by_hand]);
-    let advertised = |port| NewStream {
+    let advertised = |port| NewProxyStream {
         advertised: Some(AdvertisedAddress {
             address: "203.0.113.7".into(),
             port,
         }),
-        ..NewStream::default()
+        ..NewProxyStream::default()
     };
     let first = z
         .connections
@@ -359,13 +359,13 @@ fn unusable_ingress_address_is_reported_and_not_published() {
         "zone-ingress",
         json!({"address": "127.0.2.2", "listeners": [{"type": "ZoneIngress", "port": 10001}]}),
     )]);
-    let new = NewStream {
+    let new = NewProxyStream {
         advertised: Some(AdvertisedAddress {
             address: "0.0.0.0".into(),
             port: 0,
         }),
         warm: true,
-        ..NewStream::default()
+        ..NewProxyStream::default()
     };
     let _held = z.connections.register(ProxyId::new("default", "zone-ingress"), new).unwrap();
     z.settle(Timestamp(5));

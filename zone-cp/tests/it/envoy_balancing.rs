@@ -15,7 +15,7 @@ use ursa_model::Kind;
 
 use crate::{
     envoy::{EnvoyHttpConnection, binary},
-    new_mesh::{EAST, NewMesh, WEST},
+    new_mesh::{EAST, NewMeshFixture, WEST},
 };
 
 const CALLERS: usize = 16;
@@ -67,7 +67,7 @@ async fn measure(title: &str, address: &str, odd: &str) {
 #[ignore = "a measurement of a minute"]
 async fn measure_least_request_against_round_robin() {
     let Some(binary) = binary() else { return };
-    let mut it = NewMesh::start(&binary, &["http"]).await;
+    let mut it = NewMeshFixture::start(&binary, &["http"]).await;
     let odd = application(&it.add_instance(EAST, "backend-1")[0], "backend-1").await;
     for name in ["backend-2", "backend-3", "backend-4"] {
         application(&it.add_instance(EAST, name)[0], name).await;

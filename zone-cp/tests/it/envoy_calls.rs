@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 use ursa_model::Kind;
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_test_kit::wait;
 use ursa_traffic::{TrafficQuery, ledger::EdgeTraffic};
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_model::Kind;
 use ursa_state::events::EventReason;
 use ursa_zone_cp::aging::CertExpiryWarnings;
-use ursa_zone_world::proxy::NewStream;
+use ursa_zone_world::proxy::NewProxyStream;
 
 use crate::{
     envoy::{binary, get, wait_answer},
@@ -75,9 +75,9 @@ fn all_addresses_binds_ipv6_only_if_the_machine_has_it() {
     for (has_ipv6, wanted) in [(false, &["0.0.0.0"][..]), (true, &["0.0.0.0", "::"])] {
         zone.connect_as(
             "edge-1",
-            NewStream {
+            NewProxyStream {
                 has_ipv6,
-                ..NewStream::default()
+                ..NewProxyStream::default()
             },
         );
         let addresses: Vec<String> = zone

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use ursa_model::{
     Kind,
-    request_rules::{OldZoneFallback, fallback},
+    request_rules::{OldZonePolicyFallback, fallback},
 };
 use ursa_test_kit::{network, wait};
 
@@ -96,9 +96,9 @@ fn spoiled(whole: &Value) -> Vec<(String, Value)> {
     for (kind, name) in POLICIES {
         let mut setup = whole.clone();
         setup[name] = match fallback(kind, &whole[name]) {
-            OldZoneFallback::Unchanged => continue,
-            OldZoneFallback::Stricter(spec) => spec,
-            OldZoneFallback::Withheld => Value::Null,
+            OldZonePolicyFallback::Unchanged => continue,
+            OldZonePolicyFallback::Stricter(spec) => spec,
+            OldZonePolicyFallback::Withheld => Value::Null,
         };
         all.push((format!("with {name} as an older zone gets it"), setup));
     }

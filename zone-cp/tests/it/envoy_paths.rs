@@ -7,14 +7,14 @@ use ursa_model::Kind;
 
 use crate::{
     envoy::{EnvoyHttpConnection, binary, wait_answer},
-    new_mesh::{EAST, NewMesh, WEST},
+    new_mesh::{EAST, NewMeshFixture, WEST},
 };
 
 /// New connections normalize paths. An older one refuses those that it would have to change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn path_route_gets_only_normalized_paths() {
     let Some(binary) = binary() else { return };
-    let mut it = NewMesh::start(&binary, &["http"]).await;
+    let mut it = NewMeshFixture::start(&binary, &["http"]).await;
     let (application, outbounds) = (it.add_instance(WEST, "backend-1"), it.add_outbounds(Some("west")));
     let listener = TcpListener::bind(&application[0]).await.unwrap();
     tokio::spawn(axum::serve(listener, Router::new().fallback(async || "ok")).into_future());

@@ -7,7 +7,7 @@ use tokio::{
 };
 use ursa_model::{Kind, labels};
 use ursa_test_kit::wait;
-use ursa_zone_world::proxy::NewStream;
+use ursa_zone_world::proxy::NewProxyStream;
 
 use crate::{envoy::binary, envoy_config::OneZone, https::PublicCa, support::spiffe_id};
 
@@ -180,9 +180,9 @@ async fn first_uri_of_a_certificate_is_the_caller_and_a_later_one_only_denies() 
 async fn denial_for_all_zones_matches_the_whole_path_in_a_later_trust_domain() {
     let Some(binary) = binary() else { return };
     let (mut it, ca) = (OneZone::start(&binary).await, PublicCa::new());
-    let current = NewStream {
+    let current = NewProxyStream {
         delays_tcp_routes: true,
-        ..NewStream::default()
+        ..NewProxyStream::default()
     };
     it.zone.connect_as("backend-1", current);
     it.zone.put_trust_in("north", &std::fs::read_to_string(ca.file()).unwrap());

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, Resource, ResourceKey};
 use ursa_pki::node::{CA_LIFETIME, ClusterCa};
-use ursa_questions::question::{DiagnosticQuery, EnvoyLogger, LogLevel, QueryError, QueryHandler};
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, EnvoyLogger, LogLevel};
 use ursa_test_kit::wait;
 
 use crate::{
@@ -30,7 +30,7 @@ fn dataplane(life: &RestartableZone, name: &str) -> Arc<Resource> {
     life.store.view().get(&key).cloned().unwrap()
 }
 
-async fn ask(life: &RestartableZone, dataplane: &Resource, question: DiagnosticQuery) -> Result<String, QueryError> {
+async fn ask(life: &RestartableZone, dataplane: &Resource, question: DiagnosticQuery) -> Result<String, DiagnosticQueryError> {
     let inspection = &life.plane.as_ref().unwrap().inspection;
     let answer = inspection.ask(dataplane, question).await?;
     Ok(String::from_utf8(answer.into()).unwrap())

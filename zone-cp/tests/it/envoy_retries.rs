@@ -24,7 +24,7 @@ use ursa_model::{Kind, labels};
 use ursa_policy::defaults::initial_policies;
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::ProxyConfigEncoder;
-use ursa_zone_world::proxy::{NewStream, ProxyCapacity};
+use ursa_zone_world::proxy::{NewProxyStream, ProxyCapacity};
 
 use crate::{
     ads::TestAdsServer,
@@ -196,9 +196,9 @@ impl TwoZones {
                 let capacity = Some(ProxyCapacity::default());
                 zone.connect_as(
                     proxy,
-                    NewStream {
+                    NewProxyStream {
                         capacity,
-                        ..NewStream::default()
+                        ..NewProxyStream::default()
                     },
                 );
             }

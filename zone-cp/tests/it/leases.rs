@@ -10,8 +10,8 @@ use ursa_model::{
     Kind, ResourceKey, ZoneName,
     service_labels::{POD_PHASE, TERMINATING},
 };
-use ursa_runtime::tasks::{OnExit, TaskGroup};
-use ursa_state::{ObservedTier, PutOp, WriteOp};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
+use ursa_state::{ObservedStateStore, PutOp, WriteOp};
 use ursa_test_kit::wait;
 use ursa_zone_cp::{
     connections::{ProxyRegistry, StreamRegistration},
@@ -22,7 +22,7 @@ use ursa_zone_cp::{
 };
 use ursa_zone_world::{
     phase,
-    proxy::{NewStream, ProxyId, ProxyProcess},
+    proxy::{NewProxyStream, ProxyId, SidecarProcessIdentity},
     world::ZoneSnapshot,
 };
 
@@ -49,13 +49,13 @@ fn start(store: &MemoryStore) -> Plane {
         reachability: IngressReachability::default(),
         store: propose,
         worlds,
-        observed: ObservedTier::default(),
+        observed: ObservedStateStore::default(),
         events: recorder,
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
         other_zones: None,
     };
-    tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
+    tasks.spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
     Plane {
         tasks,
         connections,
@@ -71,13 +71,13 @@ impl Plane {
 
     /// Connects a proxy. `run` is the instance ID of its sidecar process.
     fn connect_as(&self, name: &str, run: Option<&str>) -> StreamRegistration {
-        let new = NewStream {
+        let new = NewProxyStream {
             warm: true,
-            peer: ProxyProcess {
+            peer: SidecarProcessIdentity {
                 address: None,
                 instance: run.map(Into::into),
             },
-            ..NewStream::default()
+            ..NewProxyStream::default()
         };
         self.connections.register(ProxyId::new(MESH, name), new).unwrap()
     }
@@ -415,7 +415,7 @@ async fn reported_fault_outlasts_a_reconnection_but_not_a_restart() {
     let _warm = plane.connect("dp-1");
     pass(STEP).await;
     assert!(has_fault());
-    let _cold = plane.connections.register(ProxyId::new(MESH, "dp-1"), NewStream::default());
+    let _cold = plane.connections.register(ProxyId::new(MESH, "dp-1"), NewProxyStream::default());
     pass(STEP).await;
     assert!(!has_fault());
 }
@@ -459,14 +459,14 @@ async fn large_derived_changeset_is_stored_in_chunks() {
         reachability: IngressReachability::default(),
         store: Arc::new(Strict(store.clone())),
         worlds,
-        observed: ObservedTier::default(),
+        observed: ObservedStateStore::default(),
         events: Default::default(),
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
         other_zones: None,
     };
     let tasks = TaskGroup::new();
-    tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
+    tasks.spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
     let mut views = store.subscribe();
     let all = views.wait_for(|view| view.list(Kind::MeshService).count() == SERVICES);
     wait::within("all tasks end", all).await.unwrap();

@@ -10,7 +10,7 @@ use crate::common::{MESH, TestZone, backend, first_request, put};
 async fn until_seen(zone: &TestZone, wanted: Option<Value>) {
     let key = ResourceKey::new(Kind::Workload, MESH, "backend").unwrap();
     let mut views = zone.observed.subscribe();
-    let status = |view: &ursa_state::ObservedView| view.get(&key).and_then(|workload| workload.status_value());
+    let status = |view: &ursa_state::ObservedStateView| view.get(&key).and_then(|workload| workload.status_value());
     let found = tokio::time::timeout(patience::deadline(), views.wait_for(|view| status(view) == wanted))
         .await
         .is_ok();

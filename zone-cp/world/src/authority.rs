@@ -28,7 +28,7 @@ use ursa_policy::ParsedResource;
 use ursa_state::StoreView;
 
 use crate::{
-    external_sources::{ExternalData, ExternalSource},
+    external_sources::{FileOrEnvContents, FileOrEnvSource},
     identity,
     services::is_local,
     trusted::MeshTrustRoots,
@@ -95,7 +95,7 @@ impl IdentityFailure {
     /// Failure reason that is reported until Vault or cert-manager has signed the identity's first CA.
     pub const NOT_SIGNED: &str = "CaNotSigned";
     /// Failure reason for a MeshIdentity whose provider an earlier release did not support. After the upgrade, such an identity stays
-    /// inactive until its spec changes. See [`ResolvedAuthority::next`].
+    /// inactive until its spec changes. See [`ResolvedIdentityCa::next`].
     pub const DORMANT: &str = "Dormant";
 
     pub fn provider(message: impl Into<String>) -> Self {
@@ -123,7 +123,7 @@ impl fmt::Display for IdentityFailure {
 
 /// An identity's authority, with the inputs from which it was resolved.
 #[derive(Clone, Debug)]
-pub struct ResolvedAuthority {
+pub struct ResolvedIdentityCa {
     pub authority: CaState,
     identity: Arc<Resource>,
     found: LoadedCa,
@@ -131,10 +131,10 @@ pub struct ResolvedAuthority {
 }
 
 /// The data, besides the MeshIdentity itself, that is needed to find the identity's CA.
-pub struct AuthorityInputs<'a> {
+pub struct IdentityCaInputs<'a> {
     pub zone: &'a str,
     pub view: &'a StoreView,
-    pub given: &'a ExternalData,
+    pub given: &'a FileOrEnvContents,
     pub trusts: &'a [Arc<ParsedResource<MeshTrust>>],
     /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: &'a Arc<MeshTrustRoots>,
@@ -153,12 +153,12 @@ enum LoadedCa {
     },
 }
 
-impl ResolvedAuthority {
+impl ResolvedIdentityCa {
     /// Resolves an identity's authority. `old` is the previous result, which is reused if nothing changed.
     ///
     /// If an earlier release did not support the identity's provider, the identity stays inactive until its spec changes. Otherwise an
     /// upgrade could activate a SPIRE identity, which would block traffic to each selected proxy that has no SPIRE agent.
-    pub fn next(identity: &ParsedResource<MeshIdentity>, around: &AuthorityInputs<'_>, old: Option<&Self>) -> Self {
+    pub fn next(identity: &ParsedResource<MeshIdentity>, around: &IdentityCaInputs<'_>, old: Option<&Self>) -> Self {
         let is_unchanged = |old: &Self| old.authority.is_dormant() && old.identity.spec == identity.resource.spec;
         let found = match old.is_none_or(is_unchanged) && identity::lacked_provider(&identity.resource) {
             true => LoadedCa::Failed(IdentityFailure {
@@ -186,7 +186,7 @@ impl ResolvedAuthority {
 }
 
 impl LoadedCa {
-    fn next(identity: &ParsedResource<MeshIdentity>, around: &AuthorityInputs<'_>, old: Option<&Self>) -> Self {
+    fn next(identity: &ParsedResource<MeshIdentity>, around: &IdentityCaInputs<'_>, old: Option<&Self>) -> Self {
         let (certificate, key) = match material(identity, around) {
             Ok(Some(found)) => found,
             Ok(None) => return Self::Nothing,
@@ -225,7 +225,7 @@ type Material = (Vec<u8>, Vec<u8>);
 
 /// Reads the certificate and key of an identity's CA. Returns `None` if the identity needs no CA, or if this zone has not generated the CA
 /// yet.
-fn material(identity: &ParsedResource<MeshIdentity>, around: &AuthorityInputs<'_>) -> Result<Option<Material>, IdentityFailure> {
+fn material(identity: &ParsedResource<MeshIdentity>, around: &IdentityCaInputs<'_>) -> Result<Option<Material>, IdentityFailure> {
     let Some(provider) = &identity.spec.provider else { return Ok(None) };
     let bundled = match (provider.kind, &provider.bundled) {
         (ProviderType::Bundled, Some(bundled)) => bundled,
@@ -276,7 +276,7 @@ fn generated(identity: &ParsedResource<MeshIdentity>, view: &StoreView) -> Resul
 fn given(
     identity: &ParsedResource<MeshIdentity>,
     ca: &ProvidedCa,
-    around: &AuthorityInputs<'_>,
+    around: &IdentityCaInputs<'_>,
 ) -> Result<(Vec<u8>, Vec<u8>), IdentityFailure> {
     let read = |field: &str, source: &Option<SecureDataSource>| {
         source
@@ -292,7 +292,7 @@ fn given(
 }
 
 /// Reads a data source for a resource of this mesh.
-pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &StoreView, given: &ExternalData) -> Result<Vec<u8>, String> {
+pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &StoreView, given: &FileOrEnvContents) -> Result<Vec<u8>, String> {
     match source.kind {
         DataSourceKind::InsecureInline => {
             let inline = source.insecure_inline.as_ref().ok_or("it is empty")?;
@@ -300,7 +300,7 @@ pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &StoreView, g
         }
         DataSourceKind::Secret => secret(source.secret_name().unwrap_or_default(), mesh, view),
         DataSourceKind::File | DataSourceKind::EnvVar => {
-            let place = ExternalSource::of(source).ok_or("it is empty")?;
+            let place = FileOrEnvSource::of(source).ok_or("it is empty")?;
             match given.get(&place) {
                 Some(Ok(content)) => Ok(content.to_vec()),
                 Some(Err(why)) => Err(format!("{place}: {why}")),
@@ -325,7 +325,7 @@ pub(crate) fn secret_text(name: &str, mesh: &str, view: &StoreView) -> Result<St
     Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
-fn authority(identity: &ParsedResource<MeshIdentity>, around: &AuthorityInputs<'_>, found: &LoadedCa) -> Result<CaState, IdentityFailure> {
+fn authority(identity: &ParsedResource<MeshIdentity>, around: &IdentityCaInputs<'_>, found: &LoadedCa) -> Result<CaState, IdentityFailure> {
     let Some(provider) = &identity.spec.provider else {
         return Ok(CaState::NotNeeded);
     };

@@ -12,10 +12,10 @@ use serde_json::json;
 use ursa_model::{Kri, Resource, Timestamp, labels};
 use ursa_state::{
     StoreView,
-    records::{self, RecordKind, StoredRecord},
+    records::{self, InternalRecordKind, StoredRecord},
 };
 
-use crate::changes::{DependencyTopic, MeshChanges};
+use crate::changes::{ConfigDependencyKey, MeshChanges};
 
 /// A service is forgotten after this many days without a call.
 pub const REMEMBERED_DAYS: u64 = 30;
@@ -87,7 +87,7 @@ impl From<Stored> for CalledDestinations {
 }
 
 impl StoredRecord for CalledDestinations {
-    const KIND: RecordKind = RecordKind::Called;
+    const KIND: InternalRecordKind = InternalRecordKind::Called;
 }
 
 impl CalledDestinations {
@@ -186,7 +186,7 @@ impl CalledDestinationsIndex {
                 .is_some_and(|(before, after)| before.has_same_targets(after));
             if let Some(called) = before.or(after.as_ref()).filter(|_| !is_same) {
                 let of_mesh = changes.entry(called.workload.mesh.as_str().into()).or_default();
-                of_mesh.topics.insert(DependencyTopic::Called(name.clone()));
+                of_mesh.topics.insert(ConfigDependencyKey::Called(name.clone()));
             }
             match after {
                 Some(after) => self.calls.insert_mut(name, after),

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DependencyTopic {
+pub enum ConfigDependencyKey {
     /// The data that all proxies of the mesh depend on: identities, trust, ingress addresses and mesh-wide policies.
     Everything,
     /// Policies that apply to the proxies of one workload.
@@ -49,7 +49,7 @@ pub enum DependencyTopic {
 /// The changes in one mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MeshChanges {
-    pub topics: BTreeSet<DependencyTopic>,
+    pub topics: BTreeSet<ConfigDependencyKey>,
     /// Names of this zone's services whose proxies or resources changed. These services may have to be derived again.
     pub services: BTreeSet<Arc<str>>,
     /// Whether a MeshIdentity, its CA or a MeshTrust changed.
@@ -60,13 +60,13 @@ impl MeshChanges {
     /// Returns the names of the Dataplanes that were created, changed or deleted.
     pub fn dataplanes(&self) -> impl Iterator<Item = &Arc<str>> {
         self.topics.iter().filter_map(|topic| match topic {
-            DependencyTopic::Dataplane(name) => Some(name),
+            ConfigDependencyKey::Dataplane(name) => Some(name),
             _ => None,
         })
     }
 }
 
-impl DependencyTopic {
+impl ConfigDependencyKey {
     /// Whether the topic is about the endpoints of services. Only endpoint resources and the tables of ingresses depend on such topics.
     pub fn is_of_endpoints(&self) -> bool {
         matches!(self, Self::Behind(_) | Self::AnyEndpoint)

@@ -10,11 +10,11 @@ use std::{
     net::IpAddr,
 };
 
-use ursa_model::{Kri, Resource, on_demand::LoadCause};
+use ursa_model::{Kri, Resource, on_demand::ServiceLoadCause};
 
 use crate::{
     called::{MAX_REMEMBERED, WorkloadId},
-    changes::DependencyTopic,
+    changes::ConfigDependencyKey,
     proxy::ProxyId,
     reads::ConfigDependencies,
     world::{MeshSnapshot, ZoneSnapshot},
@@ -26,7 +26,7 @@ pub const MAX_POD_LOOKUPS: usize = 2000;
 
 /// The addresses that one running Envoy has requested, and the services that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OnDemandState {
+pub struct OnDemandDiscoveryState {
     /// The addresses that Envoy has requested because a connection to them was waiting.
     pub asked: BTreeSet<IpAddr>,
     /// The addresses in `asked` whose listeners Envoy may still lack.
@@ -45,12 +45,12 @@ pub struct OnDemandState {
     /// Whether the Envoy also requests the addresses of Pods. It does so even if it has all services.
     pub calls_pods: bool,
     /// The ports that a zone ingress must have. If it is `None`, the ingress gets a cluster and a filter chain for every port.
-    pub ingress: Option<OwnPorts>,
+    pub ingress: Option<DedicatedIngressPorts>,
 }
 
 /// The ports, by KRI, that have resources of their own at a zone ingress. It finds the others in tables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OwnPorts {
+pub struct DedicatedIngressPorts {
     pub clusters: BTreeSet<String>,
     /// The ports in `clusters` that also have filter chains.
     pub chains: BTreeSet<String>,
@@ -73,13 +73,13 @@ pub struct OnDemandServices {
 /// One service that a sidecar gets on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OnDemandService {
-    pub cause: LoadCause,
+    pub cause: ServiceLoadCause,
     /// The names under which Envoy's statistics count calls to this service. These can be cluster names of other services, because a route
     /// may redirect the calls there.
     pub counted_as: Vec<String>,
 }
 
-impl OnDemandState {
+impl OnDemandDiscoveryState {
     /// Whether a first connection to the address waits only because a Pod may have it.
     pub fn is_pod_lookup(&self, mesh: &MeshSnapshot, address: IpAddr) -> bool {
         let may_be_service =
@@ -96,17 +96,17 @@ impl OnDemandState {
         reads: &mut ConfigDependencies,
     ) -> OnDemandServices {
         let mut chosen = OnDemandServices::default();
-        let mut wanted: Vec<(Kri, LoadCause)> = Vec::new();
+        let mut wanted: Vec<(Kri, ServiceLoadCause)> = Vec::new();
         let config = WorkloadId::of(dataplane).config_name();
         let called = world.memory.get(&config);
-        reads.add(&DependencyTopic::Called(config.into()));
+        reads.add(&ConfigDependencyKey::Called(config.into()));
         if self.scans {
-            reads.add(&DependencyTopic::AnyDestination);
+            reads.add(&ConfigDependencyKey::AnyDestination);
         }
         let remembered = called.into_iter().flat_map(|called| called.addresses.keys());
-        let asked = self.asked.iter().map(|address| (address, LoadCause::Called));
-        for (address, cause) in asked.chain(remembered.map(|address| (address, LoadCause::Remembered))) {
-            reads.add(&DependencyTopic::Address(*address));
+        let asked = self.asked.iter().map(|address| (address, ServiceLoadCause::Called));
+        for (address, cause) in asked.chain(remembered.map(|address| (address, ServiceLoadCause::Remembered))) {
+            reads.add(&ConfigDependencyKey::Address(*address));
             match mesh.directory.at(*address) {
                 Some(kri) => wanted.push((kri.clone(), cause)),
                 None if self.scans || self.is_pod_lookup(mesh, *address) => {}
@@ -114,15 +114,15 @@ impl OnDemandState {
             }
         }
         let remembered = called.into_iter().flat_map(|called| called.services.keys());
-        wanted.extend(remembered.map(|kri| (kri.clone(), LoadCause::Remembered)));
+        wanted.extend(remembered.map(|kri| (kri.clone(), ServiceLoadCause::Remembered)));
         if let Some(id) = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name())) {
             for target in mesh.permitted.of(&id).take(MAX_REMEMBERED) {
                 reads.record_lookup(Some(&target.name));
-                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, LoadCause::Permitted)));
+                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, ServiceLoadCause::Permitted)));
             }
-            reads.add(&DependencyTopic::Permitted(id.into()));
+            reads.add(&ConfigDependencyKey::Permitted(id.into()));
         }
-        wanted.extend(self.kept.iter().map(|kri| (kri.clone(), LoadCause::Kept)));
+        wanted.extend(self.kept.iter().map(|kri| (kri.clone(), ServiceLoadCause::Kept)));
         for (kri, cause) in wanted {
             if chosen.services.contains_key(&kri) {
                 continue;
@@ -131,7 +131,7 @@ impl OnDemandState {
             for address in mesh.directory.addresses_of(&kri) {
                 if mesh.directory.is_of_pod(address) {
                     chosen.pods.insert(address);
-                    reads.add(&DependencyTopic::Address(address));
+                    reads.add(&ConfigDependencyKey::Address(address));
                 }
                 // Envoy asks for an address only once, so it gets all services of that address.
                 for kri in mesh.directory.all_at(address) {

@@ -10,12 +10,12 @@ use ursa_model::kind::common::{DataSourceKind, SecureDataSource};
 
 /// A file or an environment variable of this control plane.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ExternalSource {
+pub enum FileOrEnvSource {
     File(String),
     Variable(String),
 }
 
-impl ExternalSource {
+impl FileOrEnvSource {
     /// Returns the file or environment variable that a data source names. Returns `None` if the data is in a Secret or inline.
     pub fn of(source: &SecureDataSource) -> Option<Self> {
         match source.kind {
@@ -26,7 +26,7 @@ impl ExternalSource {
     }
 }
 
-impl fmt::Display for ExternalSource {
+impl fmt::Display for FileOrEnvSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "file {path}"),
@@ -36,10 +36,10 @@ impl fmt::Display for ExternalSource {
 }
 
 /// The content of each file or variable, or why it cannot be read.
-pub type ExternalData = BTreeMap<ExternalSource, Result<Arc<[u8]>, String>>;
+pub type FileOrEnvContents = BTreeMap<FileOrEnvSource, Result<Arc<[u8]>, String>>;
 
 /// JSON Web Key Sets and issuers' discovery documents, by URL.
-pub type KeySets = BTreeMap<String, Arc<str>>;
+pub type JwksByUrl = BTreeMap<String, Arc<str>>;
 
 /// The ID token of each MeshExternalService that is a Google Cloud Run function, or the error. A
 /// service has no entry until its token was requested.

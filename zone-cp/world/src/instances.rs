@@ -7,7 +7,7 @@ use ursa_model::{
     Labels,
     instances::{MAX_DOWN_PORTS, MAX_LISTED, down_label, id, to_labels},
     kind::dataplane::{Dataplane, DataplaneInbound},
-    proxy_faults::{self, PortFault},
+    proxy_faults::{self, InboundPortFault},
     service_labels::withholds,
 };
 use ursa_policy::ParsedResource;
@@ -39,7 +39,7 @@ pub fn by_id<'a>(mesh: &'a MeshSnapshot, service: &str) -> BTreeMap<String, &'a 
 /// Yields a proxy's ready inbounds whose application has no known fault.
 fn healthy_inbounds(proxy: &ParsedResource<Dataplane>) -> impl Iterator<Item = &DataplaneInbound> {
     let inbounds = proxy.spec.networking.inbound.iter();
-    inbounds.filter(|inbound| inbound.is_ready() && PortFault::of(&proxy.resource, inbound.port).is_none())
+    inbounds.filter(|inbound| inbound.is_ready() && InboundPortFault::of(&proxy.resource, inbound.port).is_none())
 }
 
 /// Whether a proxy has a ready inbound whose application has no known fault.

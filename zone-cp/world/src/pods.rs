@@ -13,7 +13,7 @@ use ursa_model::{
 use ursa_policy::ParsedResource;
 
 use crate::{
-    changes::{DependencyTopic, MeshChanges},
+    changes::{ConfigDependencyKey, MeshChanges},
     ranges::CidrRange,
 };
 
@@ -75,10 +75,12 @@ impl PodIndex {
                     true => drop(self.by_address.remove_mut(&address)),
                     false => self.by_address.insert_mut(address, all),
                 }
-                changes.topics.extend([DependencyTopic::Pod(address), DependencyTopic::AnyPod]);
+                changes
+                    .topics
+                    .extend([ConfigDependencyKey::Pod(address), ConfigDependencyKey::AnyPod]);
                 if !self.covers(address) {
                     self.ranges.insert_mut(range(address));
-                    changes.topics.insert(DependencyTopic::PodRanges);
+                    changes.topics.insert(ConfigDependencyKey::PodRanges);
                 }
             }
         }

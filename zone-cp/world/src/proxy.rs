@@ -73,13 +73,13 @@ pub struct AdvertisedAddress {
 
 /// Identifies the sidecar process at the other end of an xDS stream. The peer address or the instance ID may be unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProxyProcess {
+pub struct SidecarProcessIdentity {
     pub address: Option<SocketAddr>,
     /// Instance ID of a `dataplane` or `zone-ingress` process. It changes on every restart. A stock `kuma-dp` has none.
     pub instance: Option<Arc<str>>,
 }
 
-impl ProxyProcess {
+impl SidecarProcessIdentity {
     /// Whether `self` and `other` are certainly the same process: both have an instance ID, and the IDs are equal.
     pub fn is_same(&self, other: &Self) -> bool {
         self.instance.is_some() && self.instance == other.instance
@@ -104,7 +104,7 @@ impl ProxyProcess {
     }
 }
 
-impl fmt::Display for ProxyProcess {
+impl fmt::Display for SidecarProcessIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.address {
             Some(address) => write!(f, "{address}")?,
@@ -150,8 +150,8 @@ impl ProxyCapacity {
 
 /// The properties of a stream that are known when it begins.
 #[derive(Clone, Debug, Default)]
-pub struct NewStream {
-    pub peer: ProxyProcess,
+pub struct NewProxyStream {
+    pub peer: SidecarProcessIdentity,
     /// The public address, if the proxy is a zone ingress.
     pub advertised: Option<AdvertisedAddress>,
     /// The workload that the proxy's token is bound to. `None` if the token is valid for any workload.
@@ -199,7 +199,7 @@ pub struct NewStream {
 pub struct ProxyStream {
     /// An increasing number that tells the streams of one proxy apart.
     pub number: u64,
-    pub new: Arc<NewStream>,
+    pub new: Arc<NewProxyStream>,
 }
 
 /// The streams of all connected proxies. A copy is cheap.

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use ursa_model::{Resource, labels};
 
-use crate::changes::{DependencyTopic, MeshChanges};
+use crate::changes::{ConfigDependencyKey, MeshChanges};
 
 /// The parts of the mesh (topics) that were read to build one proxy's configuration. The set always includes the topics that every proxy
 /// depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConfigDependencies(BTreeSet<DependencyTopic>);
+pub struct ConfigDependencies(BTreeSet<ConfigDependencyKey>);
 
 impl ConfigDependencies {
     pub fn of(dataplane: &Resource) -> Self {
         let workload = dataplane.label(labels::WORKLOAD).unwrap_or_default();
         let own = [
-            DependencyTopic::Everything,
-            DependencyTopic::Dataplane(dataplane.name().into()),
-            DependencyTopic::Policies(workload.into()),
+            ConfigDependencyKey::Everything,
+            ConfigDependencyKey::Dataplane(dataplane.name().into()),
+            ConfigDependencyKey::Policies(workload.into()),
         ];
         Self(own.into())
     }
@@ -24,7 +24,8 @@ impl ConfigDependencies {
     /// Records that the build read all destinations and all endpoints. Later reads of a single destination or of one service's endpoints
     /// then need no entry of their own.
     pub fn everything(&mut self) {
-        self.0.extend([DependencyTopic::AnyDestination, DependencyTopic::AnyEndpoint]);
+        self.0
+            .extend([ConfigDependencyKey::AnyDestination, ConfigDependencyKey::AnyEndpoint]);
     }
 
     /// Adds all dependencies that are recorded in `other`.
@@ -34,10 +35,10 @@ impl ConfigDependencies {
 
     /// Records that the build read `topic`. Does nothing if a broader topic that includes it, such as `AnyDestination`, is already
     /// recorded.
-    pub fn add(&mut self, topic: &DependencyTopic) {
+    pub fn add(&mut self, topic: &ConfigDependencyKey) {
         let is_covered = match topic {
-            DependencyTopic::Destination(_) | DependencyTopic::Address(_) => self.0.contains(&DependencyTopic::AnyDestination),
-            DependencyTopic::Behind(_) => self.0.contains(&DependencyTopic::AnyEndpoint),
+            ConfigDependencyKey::Destination(_) | ConfigDependencyKey::Address(_) => self.0.contains(&ConfigDependencyKey::AnyDestination),
+            ConfigDependencyKey::Behind(_) => self.0.contains(&ConfigDependencyKey::AnyEndpoint),
             _ => false,
         };
         if !is_covered {
@@ -46,38 +47,39 @@ impl ConfigDependencies {
     }
 
     pub fn destination(&mut self, resource: &Resource) {
-        if !self.0.contains(&DependencyTopic::AnyDestination) {
-            self.0.insert(DependencyTopic::Destination(resource.display_name().into()));
+        if !self.0.contains(&ConfigDependencyKey::AnyDestination) {
+            self.0.insert(ConfigDependencyKey::Destination(resource.display_name().into()));
         }
     }
 
     /// Records a lookup of destinations by display name. Pass `None` for a lookup by other labels,
     /// which depends on all destinations.
     pub fn record_lookup(&mut self, name: Option<&str>) {
-        if !self.0.contains(&DependencyTopic::AnyDestination) {
-            self.0
-                .insert(name.map_or(DependencyTopic::AnyDestination, |name| DependencyTopic::Destination(name.into())));
+        if !self.0.contains(&ConfigDependencyKey::AnyDestination) {
+            self.0.insert(name.map_or(ConfigDependencyKey::AnyDestination, |name| {
+                ConfigDependencyKey::Destination(name.into())
+            }));
         }
     }
 
     /// Records a read of this zone's egresses and their identities.
     pub fn egresses(&mut self) {
-        self.0.insert(DependencyTopic::Egresses);
+        self.0.insert(ConfigDependencyKey::Egresses);
     }
 
     /// Records a read of which ingresses of another zone are reachable.
     pub fn ingresses(&mut self, zone: &str) {
-        self.0.insert(DependencyTopic::Ingresses(zone.into()));
+        self.0.insert(ConfigDependencyKey::Ingresses(zone.into()));
     }
 
     /// Records a read of the proxies that a service of this zone selects.
     pub fn behind(&mut self, service: &Resource) {
-        if !self.0.contains(&DependencyTopic::AnyEndpoint) {
-            self.0.insert(DependencyTopic::Behind(service.name().into()));
+        if !self.0.contains(&ConfigDependencyKey::AnyEndpoint) {
+            self.0.insert(ConfigDependencyKey::Behind(service.name().into()));
         }
     }
 
-    pub fn into_topics(self) -> BTreeSet<DependencyTopic> {
+    pub fn into_topics(self) -> BTreeSet<ConfigDependencyKey> {
         self.0
     }
 

@@ -14,15 +14,15 @@ use ursa_model::{
     labels,
 };
 use ursa_policy::ParsedResource;
-use ursa_state::{GlobalRevision, HistoryId, StoreView, records::RecordKind};
+use ursa_state::{GlobalRevision, HistoryId, StoreView, records::InternalRecordKind};
 
 use crate::{
     addresses::{DistanceByZone, ResolvedNames, UnreachableIngresses},
     called::CalledDestinationsIndex,
-    changes::{DependencyTopic, MeshChanges},
+    changes::{ConfigDependencyKey, MeshChanges},
     directory::{self, HostnameGenerators},
     drains::ZoneDrains,
-    external_sources::{ExternalData, IdTokens, KeySets},
+    external_sources::{FileOrEnvContents, IdTokens, JwksByUrl},
     identity,
     proxy::{ProxyId, ProxyStream, ProxyStreams, SvidsByProxy},
     ranges::VirtualIpRanges,
@@ -43,15 +43,15 @@ mod stamps;
 
 pub use credentials::{CloudCredentials, ServiceAccount};
 pub use egress::{ZoneEgresses, egress_zone, ids_of_other_zone, is_egress};
-pub use endpoint_log::EndpointLog;
+pub use endpoint_log::EndpointChangeLog;
 pub use gateway_secrets::GatewaySecrets;
 pub use material::{ExternalServiceSecrets, SecretsByService};
 pub use mesh::{MeshSnapshot, ResourcesByName, SortedResources};
 use mesh::{NOTHING, Touched};
 pub use permitted::PermittedTargets;
-pub use relays::{FORWARD_PORTS, RelayIndex, uses_proxy};
+pub use relays::{FORWARD_PORTS, ZoneRelayIndex, uses_proxy};
 pub use selection::ServiceMembership;
-pub use stamps::{VersionStamp, VersionStamps};
+pub use stamps::{MeshPartVersion, MeshPartVersions};
 
 /// The inputs of a `ZoneSnapshot` that do not come from the store.
 #[derive(Clone, Debug, Default)]
@@ -65,9 +65,9 @@ pub struct SnapshotInputs {
     pub silent: Arc<UnreachableIngresses>,
     pub distances: Arc<DistanceByZone>,
     /// The contents of the files and environment variables that identities name.
-    pub given: Arc<ExternalData>,
+    pub given: Arc<FileOrEnvContents>,
     /// Keys of the issuers that MeshJWT policies name.
-    pub key_sets: Arc<KeySets>,
+    pub key_sets: Arc<JwksByUrl>,
     pub id_tokens: Arc<IdTokens>,
     /// For each MeshIdentity, the reason why Vault or cert-manager has not signed a new CA.
     pub unsigned: BTreeMap<ResourceKey, String>,
@@ -131,7 +131,7 @@ impl ZoneSnapshot {
         };
         let has_drain = |touched: &Touched| {
             let mut configs = touched.get(&Kind::Config).into_iter().flatten();
-            configs.any(|name| RecordKind::Drain.has_name(name))
+            configs.any(|name| InternalRecordKind::Drain.has_name(name))
         };
         let drains = match of_none.is_none_or(has_drain) {
             true => self.drains.next(view),
@@ -171,10 +171,10 @@ impl ZoneSnapshot {
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
                         (next.offline, next.is_closed, next.closes_guards, next.binds_labels) = settings;
-                        found.topics.insert(DependencyTopic::Everything);
+                        found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {
-                        found.topics.insert(DependencyTopic::Everything);
+                        found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);
                     next.differs(&found);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    response::SentVersions,
+    response::SentXdsVersions,
     snapshot::{ProxySnapshot, XdsName, XdsResource, XdsType},
 };
 
@@ -21,7 +21,7 @@ impl Refusals {
     /// The cause of other types is found by sending them again. That does not work for filters: Envoy 1.40 remembers a filter that it has
     /// rejected, and accepts the same content next time without running it. So the filters that contain the file that Envoy's `message`
     /// quotes get their fallbacks, or else all filters do. Source: Envoy, `onConfigUpdate` in `source/common/filter/config_discovery_impl.cc`.
-    pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &SentVersions, message: &str) -> bool {
+    pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &SentXdsVersions, message: &str) -> bool {
         if kind != XdsType::Filter && sent.iter().filter(|(_, version)| version.is_some()).nth(1).is_some() {
             return false;
         }
@@ -109,9 +109,9 @@ mod tests {
             fallbacks: ["a", "b"].map(|name| ((kind, name.to_owned()), vec![filter(name, "2")])).into(),
             ..ProxySnapshot::default()
         });
-        let sent = SentVersions {
+        let sent = SentXdsVersions {
             others: ["a", "b"].map(|name| (name.into(), Some("1".into()))).into(),
-            ..SentVersions::default()
+            ..SentXdsVersions::default()
         };
         for (message, versions) in [("unable to open file '/logs/b': no such file", "12"), ("invalid", "22")] {
             let mut refusals = Refusals::default();
@@ -133,9 +133,9 @@ mod tests {
             ..ProxySnapshot::default()
         });
         for (version, message, is_closed) in [("1", "invalid", true), ("1 marked", "invalid", true), ("1", CANNOT_BIND, false)] {
-            let sent = SentVersions {
+            let sent = SentXdsVersions {
                 others: vec![("a".into(), Some(version.into())), ("removed".into(), None)],
-                ..SentVersions::default()
+                ..SentXdsVersions::default()
             };
             let mut refusals = Refusals::default();
             refusals.note_response(&snapshot, kind, &sent, message);

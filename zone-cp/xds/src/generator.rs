@@ -2,8 +2,8 @@
 //! policy code does not recompile the server.
 
 use ursa_model::kind::dataplane::Dataplane;
-use ursa_policy::ShadowPolicies;
-use ursa_zone_world::{demand::OnDemandState, proxy::ProxyId, reads::ConfigDependencies, world::ZoneSnapshot};
+use ursa_policy::ShadowPolicyMode;
+use ursa_zone_world::{demand::OnDemandDiscoveryState, proxy::ProxyId, reads::ConfigDependencies, world::ZoneSnapshot};
 
 use crate::snapshot::ProxySnapshot;
 
@@ -18,13 +18,13 @@ pub trait ProxyConfigGenerator: Send + Sync + 'static {
         &self,
         world: &ZoneSnapshot,
         proxy: &ProxyId,
-        demand: Option<&OnDemandState>,
+        demand: Option<&OnDemandDiscoveryState>,
         before: Option<&ProxySnapshot>,
     ) -> Option<(ProxySnapshot, ConfigDependencies)>;
 
     /// Builds a configuration for inspection, with every service that the proxy may call. `shadow`
     /// selects whether shadow policies apply. Nothing is cached.
-    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicies) -> Option<ProxySnapshot>;
+    fn preview(&self, world: &ZoneSnapshot, proxy: &ProxyId, shadow: ShadowPolicyMode) -> Option<ProxySnapshot>;
 
     /// Returns a generator with empty caches. Use it for a `ZoneSnapshot` that is not served to proxies.
     fn scratch(&self) -> Box<dyn ProxyConfigGenerator>;

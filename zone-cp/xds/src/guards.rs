@@ -49,7 +49,7 @@ impl GuardVersions {
     }
 
     /// Adds the chains at which `next` admits fewer callers than these guards do.
-    pub fn find_narrowed(&self, next: &ProxySnapshot, narrowed: &mut NarrowedChains) {
+    pub fn find_narrowed(&self, next: &ProxySnapshot, narrowed: &mut RestrictedFilterChains) {
         for ((kind, name), before) in &self.0 {
             let now = next.of(*kind).get(name).filter(|now| is_guard(name, &now.version));
             if !now.is_some_and(|now| loses_callers(before, &now.version)) {
@@ -59,7 +59,7 @@ impl GuardVersions {
                 narrowed.add(names::listener_of(name), names::chain_of(name));
                 continue;
             }
-            // Several listeners may use these routes. `NarrowedChains::indexes` finds out which ones do.
+            // Several listeners may use these routes. `RestrictedFilterChains::indexes` finds out which ones do.
             let checks_callers = |listener: &&XdsName| [names::INBOUND, names::ZONE_EGRESS].iter().any(|start| listener.starts_with(start));
             for listener in next.of(XdsType::Listener).keys().filter(checks_callers) {
                 narrowed.add(listener, name);
@@ -70,9 +70,9 @@ impl GuardVersions {
 
 /// The filter chains that have lost a caller, by listener. A chain is named by its routes, or as by [`names::chain_of`].
 #[derive(Debug, Default)]
-pub struct NarrowedChains(pub(crate) BTreeMap<XdsName, BTreeSet<XdsName>>);
+pub struct RestrictedFilterChains(pub(crate) BTreeMap<XdsName, BTreeSet<XdsName>>);
 
-impl NarrowedChains {
+impl RestrictedFilterChains {
     fn add(&mut self, listener: &str, chain: &str) {
         self.0.entry(listener.into()).or_default().insert(chain.into());
     }

@@ -34,21 +34,21 @@ const TIMEOUT_S: i64 = 2;
 
 /// The content of the first message that Envoy sends on a health discovery (HDS) stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HdsHello {
+pub struct HdsInitialRequest {
     pub node_id: String,
     /// Path of Envoy's admin socket.
     pub admin_socket: String,
 }
 
 /// Reads the first message. Returns `None` if it is not a health check request, or names no node or socket.
-pub fn hello(message: &HdsRequest) -> Option<HdsHello> {
+pub fn hello(message: &HdsRequest) -> Option<HdsInitialRequest> {
     let Some(RequestType::HealthCheckRequest(request)) = &message.request_type else {
         return None;
     };
     let node: &Node = request.node.as_ref()?;
     let value = node.metadata.as_ref()?.fields.get("dataplane.admin.socketPath")?;
     match &value.kind {
-        Some(Kind::StringValue(path)) if !path.is_empty() => Some(HdsHello {
+        Some(Kind::StringValue(path)) if !path.is_empty() => Some(HdsInitialRequest {
             node_id: node.id.clone(),
             admin_socket: path.clone(),
         }),

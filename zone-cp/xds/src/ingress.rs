@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
-use ursa_zone_world::demand::OwnPorts;
+use ursa_zone_world::demand::DedicatedIngressPorts;
 
 use crate::rate_limits::{self, RateLimitResponse};
 
@@ -21,7 +21,7 @@ pub const TABLES: &str = "self_zoneingress_tables";
 /// The ports in the configuration of an ingress.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct IngressPorts {
-    pub own: OwnPorts,
+    pub own: DedicatedIngressPorts,
     /// The KRI of each port in the tables, by SNI. A key that begins with `*.` stands for the SNIs that name an instance.
     pub by_sni: BTreeMap<String, String>,
 }

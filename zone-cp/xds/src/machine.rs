@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::GlobalRevision;
 
-pub use self::pending::PendingReason;
+pub use self::pending::ConfigPendingReason;
 use self::{
     closing::Closing,
     state::{InFlight, TypeState},
@@ -31,7 +31,7 @@ use self::{
 use super::{
     fallbacks::{CANNOT_BIND, Refusals},
     guards::GUARD_TYPES,
-    response::{AdsResponse, SentVersions},
+    response::{AdsResponse, SentXdsVersions},
 };
 use crate::snapshot::{ProxySnapshot, XdsName, XdsType};
 
@@ -449,7 +449,7 @@ impl AdsStateMachine {
                 endpoints.send_again(before.names());
             }
         }
-        self.send(kind, snapshot, SentVersions { batch, others: sent }, unchanged, actions);
+        self.send(kind, snapshot, SentXdsVersions { batch, others: sent }, unchanged, actions);
     }
 
     /// Sends the removals of clusters and listeners that the snapshot no longer has. A cluster is removed only after the client has
@@ -474,15 +474,22 @@ impl AdsStateMachine {
                 // resource again with the rejected content, that content must not be sent again.
                 state.known.remove(name);
             }
-            let sent = SentVersions {
+            let sent = SentXdsVersions {
                 others: gone.into_iter().map(|name| (name, None)).collect(),
-                ..SentVersions::default()
+                ..SentXdsVersions::default()
             };
             self.send(kind, snapshot, sent, 0, actions);
         }
     }
 
-    fn send(&mut self, kind: XdsType, snapshot: &Arc<ProxySnapshot>, sent: SentVersions, unchanged: usize, actions: &mut Vec<AdsAction>) {
+    fn send(
+        &mut self,
+        kind: XdsType,
+        snapshot: &Arc<ProxySnapshot>,
+        sent: SentXdsVersions,
+        unchanged: usize,
+        actions: &mut Vec<AdsAction>,
+    ) {
         self.nonce += 1;
         let nonce = self.nonce.to_string();
         let removed = sent.iter().filter(|(_, version)| version.is_none());

@@ -16,7 +16,7 @@ const MAX_WINDOW_MS: u64 = 31 * 24 * 3600 * 1000;
 
 /// The parameters of one rate limit. A route holds them, and Envoy sends them to the rate limit service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RateLimitTerms {
+pub struct RateLimitParams {
     /// KRI of the policy that sets the rate, and the index of its rule.
     pub policy: String,
     pub rule: usize,
@@ -37,7 +37,7 @@ pub struct RateLimitTerms {
     pub headers: Vec<(String, String)>,
 }
 
-impl RateLimitTerms {
+impl RateLimitParams {
     /// Formats the terms for a route. The text has no percent sign, which Envoy could read as a format command.
     pub fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default().replace('%', "\\u0025")
@@ -60,21 +60,21 @@ mod tests {
 
     #[test]
     fn quota_terms_round_trip_as_text() {
-        let terms = RateLimitTerms {
+        let terms = RateLimitParams {
             policy: "kri_mgrl_default___a_".into(),
             caller: "Exact spiffe://a/b%20c".into(),
             requests: 5,
             window_ms: 1000,
             headers: vec![("x-a".into(), "100 % \"yes\"".into())],
-            ..RateLimitTerms::default()
+            ..RateLimitParams::default()
         };
         let text = terms.text();
         assert!(!text.contains('%'), "{text}");
-        assert_eq!(RateLimitTerms::parse(&text), Some(terms));
+        assert_eq!(RateLimitParams::parse(&text), Some(terms));
         let of_window = |ms: u64| format!(r#"{{"policy": "a", "rule": 0, "requests": 1, "window_ms": {ms}}}"#);
-        assert!(RateLimitTerms::parse(&of_window(MAX_WINDOW_MS)).is_some());
+        assert!(RateLimitParams::parse(&of_window(MAX_WINDOW_MS)).is_some());
         for bad in [String::new(), "{}".into(), of_window(0), of_window(MAX_WINDOW_MS + 1)] {
-            assert_eq!(RateLimitTerms::parse(&bad), None, "{bad}");
+            assert_eq!(RateLimitParams::parse(&bad), None, "{bad}");
         }
     }
 }

@@ -10,14 +10,14 @@ use crate::snapshot::{ProxySnapshot, XdsName, XdsResource, XdsResourceBatch, Xds
 
 /// The names and versions of the resources in a response.
 #[derive(Debug, Default)]
-pub struct SentVersions {
+pub struct SentXdsVersions {
     /// The resources in the response that many proxies share.
     pub(super) batch: Arc<XdsResourceBatch>,
     /// The resources that are not in `batch`, with their versions. The names of removed resources come last, and have no version.
     pub(super) others: Vec<(XdsName, Option<Arc<str>>)>,
 }
 
-impl SentVersions {
+impl SentXdsVersions {
     /// Yields each name with the version sent, or `None` for a removal. Removals come last.
     pub fn iter(&self) -> impl Iterator<Item = (&XdsName, Option<&Arc<str>>)> {
         let batch = self.batch.iter().map(|(name, resource)| (name, Some(&resource.version)));
@@ -32,10 +32,10 @@ pub struct AdsResponse {
     pub head: DeltaDiscoveryResponse,
     pub(super) kind: XdsType,
     pub(super) snapshot: Arc<ProxySnapshot>,
-    pub sent: Arc<SentVersions>,
+    pub sent: Arc<SentXdsVersions>,
 }
 
-impl server::LazyResponse for AdsResponse {
+impl server::LazyAdsResponse for AdsResponse {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }

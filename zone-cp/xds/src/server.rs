@@ -37,7 +37,7 @@ const DELTA: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/Delt
 
 /// The handler of delta ADS streams.
 pub trait DeltaAds: Send + Sync + 'static {
-    type Response: LazyResponse;
+    type Response: LazyAdsResponse;
     type Responses: Stream<Item = Result<Self::Response, Status>> + Send + 'static;
 
     /// Handles a new ADS stream, and returns the stream of responses to it.
@@ -46,7 +46,7 @@ pub trait DeltaAds: Send + Sync + 'static {
 
 /// A response that is encoded only while it is sent. This saves memory, because a change that affects all proxies causes thousands of
 /// responses with thousands of resources each.
-pub trait LazyResponse: Send + 'static {
+pub trait LazyAdsResponse: Send + 'static {
     /// Returns the response without its resources.
     fn head(&self) -> &DeltaDiscoveryResponse;
 
@@ -56,7 +56,7 @@ pub trait LazyResponse: Send + 'static {
 }
 
 /// Responses are boxed in the stream's channel to save memory, because a channel allocates room for 32 messages at once.
-impl<R: LazyResponse> LazyResponse for Box<R> {
+impl<R: LazyAdsResponse> LazyAdsResponse for Box<R> {
     fn head(&self) -> &DeltaDiscoveryResponse {
         R::head(self)
     }
@@ -177,7 +177,7 @@ impl<T: DeltaAds> Service<http::Request<Body>> for AdsGrpcService<T> {
 fn frames<S, R>(responses: S) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>>
 where
     S: Stream<Item = Result<R, Status>> + Unpin,
-    R: LazyResponse,
+    R: LazyAdsResponse,
 {
     stream::unfold(Some((responses, None)), |state| async move {
         let (mut responses, mut under_way) = state?;
@@ -215,7 +215,7 @@ struct Pieces<R> {
     left: usize,
 }
 
-impl<R: LazyResponse> Pieces<R> {
+impl<R: LazyAdsResponse> Pieces<R> {
     fn of(response: R) -> Self {
         let head = response.head();
         let lengths = (0..).map_while(|at| Some(response.resource(at)?.len()));

@@ -100,19 +100,19 @@ impl XdsType {
 pub type XdsName = Arc<str>;
 
 /// By type and name, the replacements to try in order if an Envoy rejects a resource.
-pub type ResourceFallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
+pub type XdsResourceFallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
 
 /// Rebuilds only the endpoints of one proxy.
-pub trait EndpointSource: Send + Sync {
+pub trait ProxyEndpointBuilder: Send + Sync {
     /// Gives `snapshot` the endpoints of a newer version of the mesh. Returns `None` if other parts of the configuration changed too, such
     /// as its warnings.
     fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()>;
 }
 
-impl fmt::Debug for dyn EndpointSource {
+impl fmt::Debug for dyn ProxyEndpointBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Do not print the content: it refers to the caches of the whole mesh.
-        f.write_str("EndpointSource")
+        f.write_str("ProxyEndpointBuilder")
     }
 }
 
@@ -126,7 +126,7 @@ pub struct ProxySnapshot {
     pub resources: BTreeMap<XdsType, XdsResourceSet>,
     /// Replacements for resources that an Envoy might reject. Every cluster that a MeshProxyPatch adds, changes or removes has an entry,
     /// which may be empty.
-    pub fallbacks: ResourceFallbacks,
+    pub fallbacks: XdsResourceFallbacks,
     /// The DNS records for the sidecar's resolver. It is `None` if the application's connections are not redirected.
     pub names: Option<Arc<DnsRecords>>,
     /// The services that the proxy gets on demand. If it is `None`, the proxy has every service that it may call.
@@ -141,7 +141,7 @@ pub struct ProxySnapshot {
     /// log.
     pub warnings: Vec<String>,
     /// Rebuilds only the endpoints. It is `None` if an endpoint change needs a full build.
-    pub endpoint_source: Option<Arc<dyn EndpointSource>>,
+    pub endpoint_source: Option<Arc<dyn ProxyEndpointBuilder>>,
 }
 
 impl ProxySnapshot {

@@ -26,7 +26,7 @@ use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
 use ursa_runtime::outbound::TcpConnector;
 use ursa_runtime::throttle::LogThrottle;
-use ursa_runtime::{Backoff, CancellationToken, OnExit, TaskGroup};
+use ursa_runtime::{Backoff, CancellationToken, TaskExitPolicy, TaskGroup};
 
 mod backlog;
 mod control;
@@ -198,7 +198,7 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
 /// Runs `work` as a task until it ends or Envoy has exited.
 fn spawn(tasks: &TaskGroup, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     let work = Box::pin(work);
-    tasks.spawn(name, OnExit::Contain, |cancel| async move {
+    tasks.spawn(name, TaskExitPolicy::Contain, |cancel| async move {
         cancel.run_until_cancelled(work).await;
     });
 }

@@ -12,12 +12,12 @@ use serde_json::json;
 use tokio::time::Instant;
 use ursa_harness::builder::{MeshBuilder, port};
 use ursa_harness::clouds::proxies::{BackendDestination, resource};
-use ursa_harness::clouds::{HostApi, TestMesh, TestMeshPaths, node_name, until};
+use ursa_harness::clouds::{NamespacedApiClient, TestMesh, TestMeshPaths, node_name, until};
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
 use ursa_harness::times::DurationHistogram;
-use ursa_test_kit::links::LinkProfile;
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
+use ursa_test_kit::links::NetworkLinkProfile;
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 use super::on_own_thread;
 
@@ -74,7 +74,7 @@ async fn measure(paths: TestMeshPaths, round_trip: Duration, report: &mut Scenar
     let mut clouds = MeshBuilder::new(paths).nodes(3).hosts();
     // A link gets its delay before a proxy connects. BBR takes its first pace from the handshake's round trip, and never lowers it during its
     // startup: `bbr_init_pacing_rate_from_rtt` and `bbr_set_pacing_rate` in Linux's `net/ipv4/tcp_bbr.c`.
-    let link = LinkProfile::new(round_trip);
+    let link = NetworkLinkProfile::new(round_trip);
     clouds.link_zones(link);
     clouds.start_global(port::KDS).await?;
     clouds.start_zones().await?;
@@ -102,7 +102,7 @@ async fn measure(paths: TestMeshPaths, round_trip: Duration, report: &mut Scenar
     let term = clouds.node(1)?.get("/cluster").await?["term"].take();
     changes(&clouds, measured, &mut results).await?;
     let [download, beside_downloads] = downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
-    clouds.link_zones(LinkProfile::new(Duration::ZERO));
+    clouds.link_zones(NetworkLinkProfile::new(Duration::ZERO));
     let near = warm_call(&mesh).await?;
     results.report.fact("a warm call without distance", milliseconds(near));
     results.add(
@@ -163,7 +163,7 @@ async fn warm_call(caller: &WorkloadClient) -> anyhow::Result<Duration> {
 /// because most samples would then come from the moments when calls are fast.
 async fn beside_downloads(caller: &WorkloadClient, times: &mut DurationHistogram) -> anyhow::Result<()> {
     let small = caller.call_steadily(CallSpec::default(), SMALL_CALLS);
-    let downloads = join_all([0, 1].map(|_| caller.call(CallSpec::default().download(BodyShape::bytes(LOAD.1))))).await;
+    let downloads = join_all([0, 1].map(|_| caller.call(CallSpec::default().download(HttpBodyProfile::bytes(LOAD.1))))).await;
     for outcome in small.stop().await {
         times.record(succeeded(&outcome)?);
     }
@@ -182,7 +182,7 @@ async fn time_downloads<const N: usize>(
     for _ in 0..DOWNLOADS {
         for (caller, times) in callers.iter().zip(&mut alone) {
             times.record(succeeded(
-                &caller.call(CallSpec::default().download(BodyShape::bytes(DOWNLOAD.1))).await,
+                &caller.call(CallSpec::default().download(HttpBodyProfile::bytes(DOWNLOAD.1))).await,
             )?);
         }
     }
@@ -199,7 +199,7 @@ async fn time_downloads<const N: usize>(
 /// download and of the small calls, both through the mesh.
 async fn downloads(
     clouds: &TestMesh,
-    link: LinkProfile,
+    link: NetworkLinkProfile,
     callers: [&WorkloadClient; 2],
     results: &mut Results<'_>,
 ) -> anyhow::Result<[Duration; 2]> {
@@ -215,7 +215,7 @@ async fn downloads(
 }
 
 /// Sets the idle timeout of a MeshTimeout policy to `seconds`. Returns how long the API took to acknowledge the write.
-async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
+async fn write(api: &NamespacedApiClient, seconds: u32) -> anyhow::Result<Duration> {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]});
     let mut policy = resource("MeshTimeout", "changed", spec);
     // The policy selects no proxy, so the calls keep their connections.

@@ -33,7 +33,7 @@ const NAMED: [&str; 4] = [ENDPOINT, SECRET, FILTER, ROUTE];
 /// Caches the names of the endpoints, secrets and routes that each cluster or listener refers to. Many simulated proxies receive the same
 /// version of a resource, and the cache lets them decode it only once.
 #[derive(Debug, Default)]
-pub struct ReferenceCache(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
+pub struct XdsReferenceCache(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
 
 #[derive(Debug)]
 struct CachedReferences {
@@ -41,7 +41,7 @@ struct CachedReferences {
     references: Arc<XdsReferences>,
 }
 
-impl ReferenceCache {
+impl XdsReferenceCache {
     fn references(&self, kind: &'static str, name: &str, version: &str, encoded: &[u8]) -> Result<Arc<XdsReferences>, DecodeError> {
         let mut known = self.0.lock();
         let key = (kind, Box::<str>::from(name));
@@ -74,7 +74,7 @@ struct TypeState {
 /// A simulated Envoy's xDS state. The caller passes in responses and sends the requests that it returns.
 #[derive(Debug)]
 pub struct SimulatedEnvoy {
-    known: Arc<ReferenceCache>,
+    known: Arc<XdsReferenceCache>,
     held: BTreeMap<&'static str, TypeState>,
     /// The endpoints, secrets and routes that each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<XdsReferences>>,
@@ -85,7 +85,7 @@ pub struct SimulatedEnvoy {
 impl SimulatedEnvoy {
     /// Creates an Envoy that has no configuration yet.
     #[must_use]
-    pub fn new(known: Arc<ReferenceCache>) -> Self {
+    pub fn new(known: Arc<XdsReferenceCache>) -> Self {
         Self {
             known,
             held: TYPES.into_iter().map(|kind| (kind, TypeState::default())).collect(),

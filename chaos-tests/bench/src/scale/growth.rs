@@ -16,7 +16,7 @@ use ursa_harness::report::ScenarioReport;
 
 use super::process::{BenchControlPlane, put_timeout};
 use super::proxies::{start, tell_problems};
-use super::sidecars::{ChangeMeasurement, SimulatedSidecarFleet, counter, endpoint_joins, endpoint_leaves};
+use super::sidecars::{ConfigChangeMeasurement, SimulatedSidecarFleet, counter, endpoint_joins, endpoint_leaves};
 use super::topology::{ZoneSize, service_name};
 
 /// Number of proxies in the small zone.
@@ -51,7 +51,7 @@ struct Cost {
 }
 
 impl Cost {
-    fn least(effects: &[ChangeMeasurement]) -> Self {
+    fn least(effects: &[ConfigChangeMeasurement]) -> Self {
         Self {
             built: effects.iter().map(|e| e.built).min().unwrap_or_default(),
             proxies: effects.iter().map(|e| e.accepted.count()).min().unwrap_or_default(),

@@ -74,7 +74,7 @@ pub enum ScaleBenchmark {
     /// The cost of a change in a small and a large zone ([`growth`]).
     Growth(growth::GrowthBenchOptions),
     /// A storm of deploys in a small and a large zone ([`large::storm`]).
-    Storm(large::storm::StormBenchOptions),
+    Storm(large::storm::DeployStormBenchOptions),
     /// The comparison with Kuma ([`cost`]).
     Cost(cost::CostBenchOptions),
     /// The cost of a sidecar among many services ([`start`]).

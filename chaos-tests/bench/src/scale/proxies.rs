@@ -17,7 +17,7 @@ use ursa_harness::times::DurationHistogram;
 
 use self::real::Real;
 use super::process::{BenchControlPlane, MESH, put_timeout};
-use super::sidecars::{ChangeMeasurement, SimulatedSidecarFleet, endpoint_joins, endpoint_leaves};
+use super::sidecars::{ConfigChangeMeasurement, SimulatedSidecarFleet, endpoint_joins, endpoint_leaves};
 use super::topology::{ZONE, ZoneSize};
 use crate::store::usage::ProcessUsage;
 
@@ -269,7 +269,7 @@ impl<'a> Run<'a> {
             ("an endpoint leaves", leaves),
             ("a policy for all", policies),
         ];
-        let last = |effects: &[ChangeMeasurement]| {
+        let last = |effects: &[ConfigChangeMeasurement]| {
             let mut times = DurationHistogram::default();
             effects.iter().for_each(|effect| times.record(effect.accepted.max()));
             times
@@ -331,12 +331,12 @@ impl<'a> Run<'a> {
     fn effect<'s>(
         &'s self,
         change: impl Future<Output = anyhow::Result<()>> + 's,
-    ) -> LocalBoxFuture<'s, anyhow::Result<ChangeMeasurement>> {
+    ) -> LocalBoxFuture<'s, anyhow::Result<ConfigChangeMeasurement>> {
         self.sidecars.effect(&self.zone_cp, self.idle, CHANGE, change)
     }
 
-    fn report_effects(&mut self, what: &str, effects: &[ChangeMeasurement], last: &DurationHistogram) {
-        let mean = |of: fn(&ChangeMeasurement) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
+    fn report_effects(&mut self, what: &str, effects: &[ConfigChangeMeasurement], last: &DurationHistogram) {
+        let mean = |of: fn(&ConfigChangeMeasurement) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
         let (cpu, proxies) = (mean(|e| e.cpu_s), mean(|e| e.accepted.count() as f64));
         let (built, responses) = (mean(|e| e.built as f64), mean(|e| e.responses as f64));
         self.figures.insert(

@@ -21,7 +21,7 @@ use ursa_harness::times::DurationHistogram;
 use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 
 use super::bootstrap::SimulatedBootstrap;
-use super::envoy::{CLUSTER, ENDPOINT, LISTENER, ReferenceCache, SECRET, SimulatedEnvoy};
+use super::envoy::{CLUSTER, ENDPOINT, LISTENER, SECRET, SimulatedEnvoy, XdsReferenceCache};
 use super::grpc;
 use super::process::{BenchControlPlane, MESH};
 use super::topology::{ZONE, hostname, service_name};
@@ -35,7 +35,7 @@ const MAX_PROBLEM_CHARS: usize = 200;
 
 /// What all sidecars of a zone share.
 #[derive(Debug)]
-pub struct SharedSidecarState {
+pub struct SimulatedSidecarContext {
     address: SocketAddr,
     /// The client for bootstrap requests. It opens a new connection for each.
     bootstraps: TestHttpClient,
@@ -43,7 +43,7 @@ pub struct SharedSidecarState {
     trust: TlsTrustRoots,
     /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
-    known: Arc<ReferenceCache>,
+    known: Arc<XdsReferenceCache>,
     /// Number of times that the control plane has started. A sidecar records this number when it receives a certificate. The control plane
     /// issues new certificates after each start, so the recorded number shows whether the current process has served the sidecar.
     starts: AtomicU32,
@@ -51,7 +51,7 @@ pub struct SharedSidecarState {
     problems: Mutex<BTreeMap<String, usize>>,
 }
 
-impl SharedSidecarState {
+impl SimulatedSidecarContext {
     /// Creates the shared state for the sidecars of this zone control plane.
     ///
     /// # Errors
@@ -135,7 +135,7 @@ impl SidecarConfigProgress {
 /// A simulated sidecar. [`SimulatedSidecar::run`] keeps it connected, and [`SimulatedSidecar::progress`] shows what it has received.
 #[derive(Debug)]
 pub struct SimulatedSidecar {
-    shared: Arc<SharedSidecarState>,
+    shared: Arc<SimulatedSidecarContext>,
     name: String,
     token: String,
     /// The sidecar's Dataplane, as JSON.
@@ -148,7 +148,7 @@ pub struct SimulatedSidecar {
 impl SimulatedSidecar {
     /// Creates a sidecar that is not connected yet. The token must be valid for `name`.
     #[must_use]
-    pub fn new(shared: Arc<SharedSidecarState>, name: String, token: String, dataplane: String) -> Self {
+    pub fn new(shared: Arc<SimulatedSidecarContext>, name: String, token: String, dataplane: String) -> Self {
         Self {
             shared,
             name,

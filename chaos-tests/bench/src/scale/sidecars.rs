@@ -14,7 +14,7 @@ use ursa_harness::processes::wait::pause_until;
 use ursa_harness::times::DurationHistogram;
 
 use super::process::{BenchControlPlane, MESH, put};
-use super::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
+use super::sidecar::{SimulatedSidecar, SimulatedSidecarContext, TrafficReportControl};
 use super::topology::{INSTANCES, MAX_PROXIES, ZONE, ZoneSize, dataplane, service_name};
 
 /// Poll interval while waiting for all sidecars to join.
@@ -31,7 +31,7 @@ const EXTRA: &str = "extra";
 #[derive(Debug)]
 pub struct SimulatedSidecarFleet {
     zone: String,
-    shared: Arc<SharedSidecarState>,
+    shared: Arc<SimulatedSidecarContext>,
     all: Vec<Arc<SimulatedSidecar>>,
     connected: usize,
     running: JoinSet<()>,
@@ -39,7 +39,7 @@ pub struct SimulatedSidecarFleet {
 
 /// The measured effect of a change.
 #[derive(Clone, Debug, Default)]
-pub struct ChangeMeasurement {
+pub struct ConfigChangeMeasurement {
     /// For each updated proxy, the time from the change until it accepted the last response.
     pub accepted: DurationHistogram,
     /// Number of xDS responses that the control plane sent.
@@ -97,7 +97,7 @@ impl SimulatedSidecarFleet {
     pub fn in_zone(zone_cp: &BenchControlPlane, zone: &str) -> anyhow::Result<Self> {
         Ok(Self {
             zone: zone.to_owned(),
-            shared: Arc::new(SharedSidecarState::new(zone_cp)?),
+            shared: Arc::new(SimulatedSidecarContext::new(zone_cp)?),
             all: Vec::new(),
             connected: 0,
             running: JoinSet::new(),
@@ -208,7 +208,7 @@ impl SimulatedSidecarFleet {
         idle: f64,
         limit: Duration,
         change: impl Future<Output = anyhow::Result<()>> + 'a,
-    ) -> LocalBoxFuture<'a, anyhow::Result<ChangeMeasurement>> {
+    ) -> LocalBoxFuture<'a, anyhow::Result<ConfigChangeMeasurement>> {
         Box::pin(self.await_effect(zone_cp, idle, limit, change))
     }
 
@@ -218,7 +218,7 @@ impl SimulatedSidecarFleet {
         idle: f64,
         limit: Duration,
         change: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<ChangeMeasurement> {
+    ) -> anyhow::Result<ConfigChangeMeasurement> {
         let counted = Counted::read(zone_cp).await?;
         let (began, before) = (Instant::now(), zone_cp.usage()?.cpu_s);
         change.await?;
@@ -235,7 +235,7 @@ impl SimulatedSidecarFleet {
         let mut accepted = DurationHistogram::default();
         self.accepted_since(began).for_each(|at| accepted.record(at - began));
         let now = Counted::read(zone_cp).await?;
-        Ok(ChangeMeasurement {
+        Ok(ConfigChangeMeasurement {
             accepted,
             responses: now.responses.saturating_sub(counted.responses),
             built: now.built.saturating_sub(counted.built),

@@ -32,7 +32,7 @@ use ursa_proto::kds::ZoneHealthCheckRequest;
 use ursa_proto::kds::global_kds_service_client::GlobalKdsServiceClient;
 use ursa_proto::kds::kds_sync_service_client::KdsSyncServiceClient;
 use ursa_runtime::Backoff;
-use ursa_sync::peer::{INSTANCE_HEADER, LocalNodeInfo, PeerFeatures, RESUME_HEADER, SESSION_HEADER};
+use ursa_sync::peer::{INSTANCE_HEADER, KdsPeerFeatures, LocalNodeInfo, RESUME_HEADER, SESSION_HEADER};
 use ursa_sync::{MAX_DECODED_BYTES, PROGRESS_TYPE_URL};
 
 use super::grpc;
@@ -63,7 +63,7 @@ struct Received {
 
 /// What all zones share.
 #[derive(Debug)]
-pub struct SharedZoneState {
+pub struct SimulatedZoneContext {
     address: SocketAddr,
     endpoint: Endpoint,
     trust: TlsTrustRoots,
@@ -72,7 +72,7 @@ pub struct SharedZoneState {
     received: AtomicU64,
 }
 
-impl SharedZoneState {
+impl SimulatedZoneContext {
     /// Creates the shared state for the zones of this global control plane.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl SharedZoneState {
 /// A simulated zone control plane. [`SimulatedZone::run`] keeps it connected, and [`SimulatedZone::complete_at`] returns when it received a revision.
 #[derive(Debug)]
 pub struct SimulatedZone {
-    shared: Arc<SharedZoneState>,
+    shared: Arc<SimulatedZoneContext>,
     name: String,
     token: String,
     /// The revisions that the zone has completely received since the last [`SimulatedZone::forget`], each with its arrival time.
@@ -144,7 +144,7 @@ impl SyncPosition {
 impl SimulatedZone {
     /// Creates a zone that is not connected yet.
     #[must_use]
-    pub fn new(shared: Arc<SharedZoneState>, name: String, token: String) -> Self {
+    pub fn new(shared: Arc<SimulatedZoneContext>, name: String, token: String) -> Self {
         Self {
             shared,
             name,
@@ -280,7 +280,7 @@ impl SimulatedZone {
             (SESSION_HEADER, session.as_str()),
             ("authorization", bearer.as_str()),
         ];
-        let features = PeerFeatures::OURS_IN_METADATA.names().map(|name| ("features", name));
+        let features = KdsPeerFeatures::OURS_IN_METADATA.names().map(|name| ("features", name));
         for (key, value) in fixed.into_iter().chain(features) {
             metadata.append(key, MetadataValue::try_from(value)?);
         }

@@ -15,7 +15,7 @@ use ursa_harness::times::DurationHistogram;
 
 use super::process::{BenchControlPlane, put_timeout};
 use super::topology::service_name;
-use super::zone::{SharedZoneState, SimulatedZone};
+use super::zone::{SimulatedZone, SimulatedZoneContext};
 use crate::store::usage::{ProcessUsage, cpu_above_idle};
 
 /// Where the global control plane listens.
@@ -67,7 +67,7 @@ pub async fn run(options: &ZoneBenchOptions, bin: &Path, data: &Path, report: &m
 /// A benchmark run for one number of zones.
 struct Run<'a> {
     global_cp: BenchControlPlane,
-    shared: Arc<SharedZoneState>,
+    shared: Arc<SimulatedZoneContext>,
     zones: Vec<Arc<SimulatedZone>>,
     running: JoinSet<()>,
     title: String,
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
             })
             .await?;
         report.did("policies stored", began.elapsed());
-        let shared = Arc::new(SharedZoneState::new(&global_cp)?);
+        let shared = Arc::new(SimulatedZoneContext::new(&global_cp)?);
         let zones = global_cp
             .each(zones, async |api, n| {
                 let name = format!("zone-{n}");

@@ -21,7 +21,7 @@ pub const MESH: &str = "default";
 
 /// How to reach one member.
 #[derive(Clone, Debug)]
-pub enum MemberEndpoint {
+pub enum BenchMemberEndpoint {
     /// Our REST API over TLS, as the administrator.
     Rest {
         /// The address of the member's API.
@@ -65,9 +65,9 @@ impl KeyValueClient {
     ///
     /// # Errors
     /// If the member cannot be reached.
-    pub async fn open(endpoint: &MemberEndpoint) -> anyhow::Result<Self> {
+    pub async fn open(endpoint: &BenchMemberEndpoint) -> anyhow::Result<Self> {
         Ok(match endpoint {
-            MemberEndpoint::Rest { address, trust, token } => {
+            BenchMemberEndpoint::Rest { address, trust, token } => {
                 let target = HttpTarget::Tls(*address, trust.clone());
                 Self::Rest {
                     conn: Some(TestHttpConnection::open(&target).await?),
@@ -75,8 +75,8 @@ impl KeyValueClient {
                     bearer: format!("Bearer {token}"),
                 }
             }
-            MemberEndpoint::Etcd { address, ca_file } => Self::Etcd(EtcdApi::connect(*address, ca_file).await?),
-            MemberEndpoint::Store(store) => Self::Store(store.clone()),
+            BenchMemberEndpoint::Etcd { address, ca_file } => Self::Etcd(EtcdApi::connect(*address, ca_file).await?),
+            BenchMemberEndpoint::Store(store) => Self::Store(store.clone()),
         })
     }
 

@@ -14,7 +14,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::processes::{POLL, PollOutcome, ProcessFleet, ProcessSpec, ports, wait_until};
 
-use super::client::{MESH, MemberEndpoint};
+use super::client::{BenchMemberEndpoint, MESH};
 use super::load::{LoadMeasurement, LoadOperation, WARM_UP};
 use super::member;
 use super::usage::ProcessUsage;
@@ -362,14 +362,14 @@ impl BenchCluster {
     ///
     /// # Errors
     /// If the CA cannot be read.
-    pub fn endpoint(&self, member: &BenchMember) -> anyhow::Result<MemberEndpoint> {
+    pub fn endpoint(&self, member: &BenchMember) -> anyhow::Result<BenchMemberEndpoint> {
         Ok(match self.system {
-            SystemUnderTest::Ursa | SystemUnderTest::Memory => MemberEndpoint::Rest {
+            SystemUnderTest::Ursa | SystemUnderTest::Memory => BenchMemberEndpoint::Rest {
                 address: (member.ip, port::API).into(),
                 trust: TlsTrustRoots::from_ca_file(&self.ca_file())?,
                 token: self.token.clone().unwrap_or_default(),
             },
-            SystemUnderTest::Etcd => MemberEndpoint::Etcd {
+            SystemUnderTest::Etcd => BenchMemberEndpoint::Etcd {
                 address: (member.ip, ETCD_CLIENT).into(),
                 ca_file: self.ca_file(),
             },
@@ -408,7 +408,7 @@ impl BenchCluster {
     ///
     /// # Errors
     /// If the CA cannot be read.
-    pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<MemberEndpoint>> {
+    pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<BenchMemberEndpoint>> {
         let members = self.members.iter().filter(|m| Some(m.id) != left_out);
         members.map(|m| self.endpoint(m)).collect()
     }

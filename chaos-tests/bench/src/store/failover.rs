@@ -17,7 +17,7 @@ use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
 use ursa_harness::times::DurationHistogram;
 
 use super::StoreBenchOptions;
-use super::client::{KeyValueClient, MemberEndpoint};
+use super::client::{BenchMemberEndpoint, KeyValueClient};
 use super::cluster::{BenchCluster, SystemUnderTest};
 use super::load::value;
 
@@ -110,7 +110,7 @@ fn longest_gap(mut accepted: Vec<Instant>, killed: Instant) -> Duration {
     pairs.max().unwrap_or_default()
 }
 
-async fn write(endpoint: MemberEndpoint, number: u64, accepted: Arc<Mutex<Vec<Instant>>>) {
+async fn write(endpoint: BenchMemberEndpoint, number: u64, accepted: Arc<Mutex<Vec<Instant>>>) {
     let mut client = None;
     let mut n = number << 32;
     loop {

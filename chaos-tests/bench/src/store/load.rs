@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use ursa_harness::times::DurationHistogram;
 
-use super::client::{KeyValueClient, MemberEndpoint};
+use super::client::{BenchMemberEndpoint, KeyValueClient};
 
 /// Length of a value, in bytes.
 pub const VALUE: usize = 512;
@@ -89,10 +89,10 @@ pub fn text(n: u64, length: usize) -> String {
 ///
 /// # Errors
 /// If a client cannot connect.
-pub async fn connect(endpoints: &[MemberEndpoint], count: usize) -> anyhow::Result<Vec<KeyValueClient>> {
+pub async fn connect(endpoints: &[BenchMemberEndpoint], count: usize) -> anyhow::Result<Vec<KeyValueClient>> {
     anyhow::ensure!(!endpoints.is_empty(), "nobody to connect to");
     let mut clients = Vec::with_capacity(count);
-    let all: Vec<&MemberEndpoint> = endpoints.iter().cycle().take(count).collect();
+    let all: Vec<&BenchMemberEndpoint> = endpoints.iter().cycle().take(count).collect();
     // Connect in batches, because servers limit the rate of handshakes.
     for some in all.chunks(16) {
         clients.extend(try_join_all(some.iter().map(|endpoint| KeyValueClient::open(endpoint))).await?);
@@ -169,7 +169,7 @@ fn rand_seed() -> u64 {
 ///
 /// # Errors
 /// If a write fails.
-pub async fn fill(endpoints: &[MemberEndpoint], count: u64) -> anyhow::Result<Duration> {
+pub async fn fill(endpoints: &[BenchMemberEndpoint], count: u64) -> anyhow::Result<Duration> {
     const CLIENTS: u64 = 64;
     let clients = connect(endpoints, usize::try_from(CLIENTS)?).await?;
     let start = Instant::now();

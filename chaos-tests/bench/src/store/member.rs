@@ -17,13 +17,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_runtime::{serve, tls};
 use ursa_state::{Changeset, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_store::disk::RealDisk;
 use ursa_store::{ClusterConfig, NodeTls, Store, StoreConfig};
 
-use super::client::{MESH, MemberEndpoint};
+use super::client::{BenchMemberEndpoint, MESH};
 use super::load::{LoadMeasurement, LoadOperation, connect, run as run_load};
 
 /// Time limit for the store to shut down.
@@ -93,7 +93,7 @@ pub async fn run(config: &Path) -> anyhow::Result<()> {
         .route("/load", post(load))
         .with_state(store.clone());
     let owner = tasks.clone();
-    tasks.spawn("control", OnExit::Shutdown, |cancel| {
+    tasks.spawn("control", TaskExitPolicy::Shutdown, |cancel| {
         serve::http(control, routes, serve::ListenerLimits::default(), owner, cancel)
     });
     let ended = tasks.run(GRACE).await;
@@ -117,7 +117,7 @@ async fn status(State(store): State<Store>) -> Json<BenchMemberStatus> {
 async fn load(State(store): State<Store>, Json(load): Json<LoadRequest>) -> Result<Json<LoadMeasurement>, (StatusCode, String)> {
     let made = async {
         put_mesh(&store).await?;
-        let clients = connect(&[MemberEndpoint::Store(store)], load.clients).await?;
+        let clients = connect(&[BenchMemberEndpoint::Store(store)], load.clients).await?;
         run_load(clients, load.work, Duration::from_millis(load.millis), || Ok(())).await
     };
     match made.await {

@@ -18,15 +18,15 @@ use target::{RestApiAddress, TemporaryMesh};
 use tokio::time::Instant;
 use ursa_harness::client::TestHttpClient;
 use ursa_harness::oracles::registers::RegisterHistory;
-use ursa_harness::oracles::streams::{AcknowledgedWrite, ChangeLogExceptions, FollowerRecord};
+use ursa_harness::oracles::streams::{AcknowledgedWrite, ChangeLogExceptions, ChangeLogFollowerRecord};
 use ursa_harness::oracles::{self, cluster_status};
 use ursa_harness::processes::wait::{RateSchedule, pause_until};
 use ursa_harness::report::{ScenarioReport, TimingRow, milliseconds, page};
-use ursa_harness::traffic::follow::{ChangeLogFollowers, FollowedHistory};
-use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetry};
+use ursa_harness::traffic::follow::{ChangeLogFollowers, PolledChangeLogs};
+use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetryPolicy};
 use ursa_harness::traffic::sightings::ClusterStatusPoller;
 use ursa_harness::traffic::views::ReplicaComparer;
-use ursa_harness::traffic::waits::WaitingWriter;
+use ursa_harness::traffic::waits::ZoneWaitWriter;
 
 /// Interval of the progress messages.
 const PROGRESS: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ impl LiveCheckOptions {
 
 /// The groups of clients that write and read. Each entry has a name, a retry policy, and the number of writers.
 /// A group has as many readers as writers.
-const CLIENTS: [(&str, WriteRetry, u32); 2] = [("again", WriteRetry::SameId, 2), ("once", WriteRetry::Never, 1)];
+const CLIENTS: [(&str, WriteRetryPolicy, u32); 2] = [("again", WriteRetryPolicy::SameId, 2), ("once", WriteRetryPolicy::Never, 1)];
 
 /// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
 ///
@@ -149,7 +149,7 @@ async fn observe(
         })
         .collect();
     let (waits, views) = (
-        WaitingWriter::start(nodes, &options.mesh),
+        ZoneWaitWriter::start(nodes, &options.mesh),
         ReplicaComparer::start(nodes, &options.mesh),
     );
     let begun = Instant::now();
@@ -270,7 +270,7 @@ fn judge_pauses(
 
 fn judge_streams(
     report: &mut ScenarioReport,
-    told: &FollowedHistory,
+    told: &PolledChangeLogs,
     acknowledged: &[AcknowledgedWrite],
     history: &RegisterHistory,
     away: BTreeSet<String>,
@@ -279,7 +279,7 @@ fn judge_streams(
     // history.
     let excused = ChangeLogExceptions { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
-    let revisions: usize = told.stories.iter().map(FollowerRecord::told).sum();
+    let revisions: usize = told.stories.iter().map(ChangeLogFollowerRecord::told).sum();
     report.verdict(
         oracles::STREAMS,
         "followers of the history are told every change once, in order, the same at every address, up to the last one",

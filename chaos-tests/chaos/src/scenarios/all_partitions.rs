@@ -7,7 +7,9 @@ use tokio::time::Instant;
 use ursa_harness::faults::NetworkPartition;
 use ursa_harness::mesh::START_TIMEOUT;
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{self, ExpectedLeadership, FaultAttempts, LIMIT, LeadershipViolation, PartitionObservation};
+use ursa_harness::oracles::leadership::{
+    self, ExpectedLeadership, FaultInjectionAttempts, LIMIT, LeadershipViolation, PartitionObservation,
+};
 use ursa_harness::report::milliseconds;
 use ursa_harness::times::DurationHistogram;
 
@@ -87,7 +89,7 @@ async fn tried(
     partition: &NetworkPartition,
     nodes: &[u64],
 ) -> anyhow::Result<(ExpectedLeadership, PartitionObservation, Option<LeadershipViolation>)> {
-    let mut tries = FaultAttempts::default();
+    let mut tries = FaultInjectionAttempts::default();
     loop {
         let (expected, seen) = one(stage, partition, nodes).await?;
         let wrong = leadership::wrong(expected, &seen, stage.slack);

@@ -22,23 +22,23 @@ use ursa_harness::traffic::follow::ChangeLogFollowers;
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan, ResponseValidator};
 use ursa_harness::traffic::pairs::{ProxyPairTraffic, RATE};
 use ursa_harness::traffic::probe::{self, WriteProbe};
-use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetry};
+use ursa_harness::traffic::registers::{self, RegisterClientStats, RegisterClients, WriteRetryPolicy};
 use ursa_harness::traffic::sightings::ClusterStatusPoller;
 use ursa_harness::traffic::views::ReplicaComparer;
-use ursa_harness::traffic::waits::{self, WaitingWriter};
+use ursa_harness::traffic::waits::{self, ZoneWaitWriter};
 
 /// The clients that write and read. The first group retries a write that gets no answer, and the second never does. Without a
 /// retry, the outcome of a write may stay unknown, but all readers must see the same outcome.
 const CLIENTS: [Clients; 2] = [
     Clients {
         name: "again",
-        retry: WriteRetry::SameId,
+        retry: WriteRetryPolicy::SameId,
         writers: 2,
         readers: 2,
     },
     Clients {
         name: "once",
-        retry: WriteRetry::Never,
+        retry: WriteRetryPolicy::Never,
         writers: 1,
         readers: 1,
     },
@@ -48,7 +48,7 @@ const OPERATIONS: u32 = 25;
 
 struct Clients {
     name: &'static str,
-    retry: WriteRetry,
+    retry: WriteRetryPolicy,
     /// Number of writers, each with a key of its own.
     writers: u32,
     /// Number of readers, each of which reads all keys.
@@ -118,7 +118,7 @@ pub struct BackgroundTraffic {
     /// The task that checks that all nodes have the same content at the same revision. `None` if the scenario writes nothing.
     views: Option<ReplicaComparer>,
     /// The clients that write with `?wait`, and so wait for the zones to store each write. `None` if the scenario writes nothing.
-    waits: Option<WaitingWriter>,
+    waits: Option<ZoneWaitWriter>,
     nodes: Vec<TestHttpClient>,
 }
 
@@ -157,7 +157,7 @@ impl BackgroundTraffic {
         };
         let sightings = registers.map(|_| ClusterStatusPoller::start(&nodes));
         let views = registers.map(|_| ReplicaComparer::start(&nodes, MESH));
-        let waits = registers.map(|_| WaitingWriter::start(&nodes, MESH));
+        let waits = registers.map(|_| ZoneWaitWriter::start(&nodes, MESH));
         let registers = registers.map(|name| CLIENTS.iter().map(|clients| start(name, clients)).collect());
         let registers = registers.unwrap_or_default();
         Ok(Self {
@@ -292,13 +292,13 @@ fn judge(demo: &mut DemoMesh, during: &str, clients: &Clients, history: &Registe
     );
     let open = history.writes.len() - history.acknowledged();
     match clients.retry {
-        WriteRetry::SameId => drop(demo.report.verdict(
+        WriteRetryPolicy::SameId => drop(demo.report.verdict(
             oracles::ACKNOWLEDGED,
             &format!("{during}: every write was acknowledged in the end"),
             open == 0,
             format!("{open} open"),
         )),
-        WriteRetry::Never => demo
+        WriteRetryPolicy::Never => demo
             .report
             .fact(&format!("{during}: writes whose outcome stayed unknown"), open.to_string()),
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ursa_harness::faults::clock;
-use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::oracles::leadership::FaultInjectionAttempts;
 
 use crate::scenarios::stage::ScenarioContext;
 
@@ -40,7 +40,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
 /// If the cluster does not recover.
 pub async fn jump(stage: &mut ScenarioContext<'_>, seconds: i64, of_leader: bool) -> anyhow::Result<()> {
     let shim = stage.demo.places.shim.clone().context("the nodes run without the shim")?;
-    let mut tries = FaultAttempts::default();
+    let mut tries = FaultInjectionAttempts::default();
     while tries.due() {
         let (leading, before) = stage.leader().await?;
         let (node, role) = if of_leader {

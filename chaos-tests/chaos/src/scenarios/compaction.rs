@@ -1,16 +1,16 @@
 //! Configures the nodes ([`SIZES`]) to write snapshots and compact their logs every few seconds.
 //! [`ursa_harness::oracles::compaction`] checks that they do.
 use anyhow::Context as _;
-use ursa_harness::mesh::programs::StoreSizes;
+use ursa_harness::mesh::programs::StoreCompactionSettings;
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{DemoMesh, START_TIMEOUT};
 use ursa_harness::oracles;
-use ursa_harness::oracles::compaction::{self, LogIndexes};
+use ursa_harness::oracles::compaction::{self, RaftCompactionIndexes};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
 /// Store sizes that cause a snapshot about every three seconds, and a new log file every one or two. A scenario's clients write
 /// about 75 entries per second, each smaller than a KiB.
-pub const SIZES: StoreSizes = StoreSizes {
+pub const SIZES: StoreCompactionSettings = StoreCompactionSettings {
     snapshot_every: 200,
     segment_bytes: 64 << 10,
 };
@@ -21,9 +21,9 @@ pub const INSTALLS: &str = "installing a snapshot from the leader";
 ///
 /// # Errors
 /// If the control plane does not answer as expected.
-pub async fn kept(demo: &DemoMesh, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<LogIndexes> {
+pub async fn kept(demo: &DemoMesh, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<RaftCompactionIndexes> {
     let seen = demo.diagnostics(ip).get_json("/cluster").await?;
-    LogIndexes::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
+    RaftCompactionIndexes::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
 }
 
 /// Waits until each node in `nodes` has purged its Raft log beyond the index `entry`.

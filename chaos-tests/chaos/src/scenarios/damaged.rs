@@ -4,12 +4,12 @@
 //! must never panic, and the other nodes must not lose or change anything.
 use std::time::Duration;
 
-use ursa_harness::faults::damage::{self, DamageCase, DamagedFolder, ExpectedDamageOutcome};
+use ursa_harness::faults::damage::{self, CorruptedDataFolder, DataCorruptionCase, ExpectedCorruptionOutcome};
 use ursa_harness::faults::kill;
 use ursa_harness::mesh::topology::{DemoGlobalNode, port};
 use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
-use ursa_harness::oracles::damage::{DamageOutcome, judged, refusal};
+use ursa_harness::oracles::damage::{DataCorruptionOutcome, judged, refusal};
 use ursa_harness::processes::logs::{self, AllowedLogLine};
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 
@@ -49,7 +49,7 @@ const ALLOWED_LINES: [AllowedLogLine; 5] = [
 ///
 /// # Errors
 /// If there is nothing to damage, or the cluster does not recover.
-pub async fn run(stage: &mut ScenarioContext<'_>, damages: &[DamageCase]) -> anyhow::Result<()> {
+pub async fn run(stage: &mut ScenarioContext<'_>, damages: &[DataCorruptionCase]) -> anyhow::Result<()> {
     stage.demo.allowed.extend(ALLOWED_LINES);
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
@@ -74,8 +74,8 @@ pub async fn run(stage: &mut ScenarioContext<'_>, damages: &[DamageCase]) -> any
 async fn one(
     stage: &mut ScenarioContext<'_>,
     node: &DemoGlobalNode,
-    expected: ExpectedDamageOutcome,
-    damaged: DamagedFolder,
+    expected: ExpectedCorruptionOutcome,
+    damaged: CorruptedDataFolder,
 ) -> anyhow::Result<()> {
     let (name, what) = (node.name(), damaged.what.clone());
     let outcome = start(stage, node, expected).await?;
@@ -86,10 +86,10 @@ async fn one(
         judged.is_ok(),
         judged.unwrap_or_else(|wrong| wrong),
     );
-    if outcome == DamageOutcome::Started {
+    if outcome == DataCorruptionOutcome::Started {
         return damaged.keep();
     }
-    if matches!(outcome, DamageOutcome::Neither(_)) {
+    if matches!(outcome, DataCorruptionOutcome::Neither(_)) {
         kill::begin(&stage.demo.fleet, &name, WAIT_TIMEOUT).await?;
     }
     damaged.undo()?;
@@ -98,16 +98,20 @@ async fn one(
     Ok(())
 }
 
-fn in_words(expected: ExpectedDamageOutcome) -> &'static str {
+fn in_words(expected: ExpectedCorruptionOutcome) -> &'static str {
     match expected {
-        ExpectedDamageOutcome::Repaired => "it repairs it",
-        ExpectedDamageOutcome::Refused(_) => "it takes no part, and says why",
-        ExpectedDamageOutcome::Either(_) => "it repairs it, or takes no part and says why",
+        ExpectedCorruptionOutcome::Repaired => "it repairs it",
+        ExpectedCorruptionOutcome::Refused(_) => "it takes no part, and says why",
+        ExpectedCorruptionOutcome::Either(_) => "it repairs it, or takes no part and says why",
     }
 }
 
 /// Starts the node and waits for the result.
-async fn start(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, expected: ExpectedDamageOutcome) -> anyhow::Result<DamageOutcome> {
+async fn start(
+    stage: &mut ScenarioContext<'_>,
+    node: &DemoGlobalNode,
+    expected: ExpectedCorruptionOutcome,
+) -> anyhow::Result<DataCorruptionOutcome> {
     let name = node.name();
     let length = stage.demo.fleet.log_length(&name);
     kill::end(&stage.demo.fleet, &name)?;
@@ -126,14 +130,14 @@ async fn start(stage: &mut ScenarioContext<'_>, node: &DemoGlobalNode, expected:
     let told = logs::since(&stage.demo.fleet.log(&name), length);
     let folder = stage.demo.places.data.join(&name).display().to_string();
     let refused = match expected {
-        ExpectedDamageOutcome::Refused(says) | ExpectedDamageOutcome::Either(says) => refusal(&told, &folder, says),
+        ExpectedCorruptionOutcome::Refused(says) | ExpectedCorruptionOutcome::Either(says) => refusal(&told, &folder, says),
         // The node is expected to start. If it refuses anyway, accept any error message, so that the report can show it.
-        ExpectedDamageOutcome::Repaired => refusal(&told, &folder, ""),
+        ExpectedCorruptionOutcome::Repaired => refusal(&told, &folder, ""),
     };
     Ok(match (started, refused) {
-        (Ok((None, _)), _) => DamageOutcome::Started,
-        (Ok((Some(how), _)), Some(words)) if how == "exit code 1" => DamageOutcome::Refused(words),
-        (Ok((Some(how), _)), _) => DamageOutcome::Neither(format!("{how}: {}", logs::tail(&stage.demo.fleet.log(&name), 8))),
-        (Err(error), _) => DamageOutcome::Neither(format!("{error:#}")),
+        (Ok((None, _)), _) => DataCorruptionOutcome::Started,
+        (Ok((Some(how), _)), Some(words)) if how == "exit code 1" => DataCorruptionOutcome::Refused(words),
+        (Ok((Some(how), _)), _) => DataCorruptionOutcome::Neither(format!("{how}: {}", logs::tail(&stage.demo.fleet.log(&name), 8))),
+        (Err(error), _) => DataCorruptionOutcome::Neither(format!("{error:#}")),
     })
 }

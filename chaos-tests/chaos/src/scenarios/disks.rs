@@ -14,7 +14,7 @@ use ursa_harness::faults::{disk_full, failing_sync, kill, read_only, slow_sync};
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{FaultAttempts, LIMIT};
+use ursa_harness::oracles::leadership::{FaultInjectionAttempts, LIMIT};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
@@ -341,7 +341,7 @@ async fn all_full(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
 pub async fn slow(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     let shim = shim(stage)?;
     for of_leader in [false, true] {
-        let mut tries = FaultAttempts::default();
+        let mut tries = FaultInjectionAttempts::default();
         while tries.due() {
             slow_one(stage, &shim, of_leader, &mut tries).await?;
         }
@@ -349,7 +349,12 @@ pub async fn slow(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn slow_one(stage: &mut ScenarioContext<'_>, shim: &FaultShim, of_leader: bool, tries: &mut FaultAttempts) -> anyhow::Result<()> {
+async fn slow_one(
+    stage: &mut ScenarioContext<'_>,
+    shim: &FaultShim,
+    of_leader: bool,
+    tries: &mut FaultInjectionAttempts,
+) -> anyhow::Result<()> {
     let (leading, before) = stage.leader().await?;
     let (node, role) = if of_leader {
         (leading, "the leader")

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition};
 use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::oracles::leadership::FaultInjectionAttempts;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 
@@ -38,7 +38,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         stage.demo.report.injected("distance", &what);
         stage.links.between_nodes(far);
         let limit = lease_at(stage, millis).await? * LEASES * stage.slack;
-        let mut tries = FaultAttempts::default();
+        let mut tries = FaultInjectionAttempts::default();
         while tries.due() {
             let before = cluster::whole(stage.demo).await?;
             stage.last(CALM).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition};
-use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::oracles::leadership::FaultInjectionAttempts;
 use ursa_harness::report::milliseconds;
 
 use crate::scenarios::cluster;
@@ -38,7 +38,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
 /// # Errors
 /// If the cluster does not recover.
 pub async fn follower(stage: &mut ScenarioContext<'_>, lasts: Duration) -> anyhow::Result<()> {
-    let mut tries = FaultAttempts::default();
+    let mut tries = FaultInjectionAttempts::default();
     while tries.due() {
         let (leader, before) = stage.leader().await?;
         let follower = stage.another(leader.id)?;

@@ -86,7 +86,7 @@ pub async fn globals(demo: &mut DemoMesh, background: &BackgroundTraffic, slack:
 /// If a control plane does not become ready again.
 pub async fn zones(demo: &mut DemoMesh) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
-        outage::restart_zone(demo, &zone.name, outage::StopMethod::Asked(GRACE)).await?;
+        outage::restart_zone(demo, &zone.name, outage::ProcessStopMethod::Asked(GRACE)).await?;
     }
     Ok(())
 }

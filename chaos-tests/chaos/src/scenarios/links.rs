@@ -6,19 +6,19 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ursa_harness::faults::{DirectionFault, FaultProxy, LinkFaults, NetworkPartition};
+use ursa_harness::faults::{FaultProxy, LinkFaults, NetworkPartition, OneWayNetworkFault};
 use ursa_harness::mesh::topology::{DemoTopology, port};
 
 /// The links of a run.
 #[derive(Debug)]
-pub struct ScenarioLinks {
+pub struct ScenarioNetworkLinks {
     /// The links between nodes, by sending and receiving node.
     nodes: BTreeMap<(u64, u64), FaultProxy>,
     /// The links from zones to nodes, by zone and node.
     zones: BTreeMap<(String, u64), FaultProxy>,
 }
 
-impl ScenarioLinks {
+impl ScenarioNetworkLinks {
     /// Creates a link for every connection from node to node and from zone to node, and configures the topology to use the links.
     ///
     /// # Errors
@@ -48,12 +48,18 @@ impl ScenarioLinks {
 
     /// Cuts the directions between nodes that `partition` lists, and heals all other directions.
     pub fn cut(&self, partition: &NetworkPartition) {
-        self.cut_and_delay(partition, DirectionFault::Open);
+        self.cut_and_delay(partition, OneWayNetworkFault::Open);
     }
 
     /// Cuts the directions between nodes that `partition` lists, and applies the fault `others` to all other directions.
-    pub fn cut_and_delay(&self, partition: &NetworkPartition, others: DirectionFault) {
-        let way = |from, to| if partition.cuts(from, to) { DirectionFault::Silent } else { others };
+    pub fn cut_and_delay(&self, partition: &NetworkPartition, others: OneWayNetworkFault) {
+        let way = |from, to| {
+            if partition.cuts(from, to) {
+                OneWayNetworkFault::Silent
+            } else {
+                others
+            }
+        };
         for ((from, to), link) in &self.nodes {
             link.set(LinkFaults {
                 there: way(*from, *to),
@@ -94,7 +100,7 @@ mod tests {
     #[tokio::test]
     async fn one_way_cut_holds_requests_and_responses_until_healed() {
         let mut topology = DemoTopology::with_globals(3);
-        let links = ScenarioLinks::between(&mut topology).await.unwrap();
+        let links = ScenarioNetworkLinks::between(&mut topology).await.unwrap();
         assert_eq!((topology.links.nodes.len(), topology.links.zones.len()), (6, 6));
         links.cut(&NetworkPartition::of_one(1, &[1, 2, 3], true, false));
         let weather = |from, to| links.nodes[&(from, to)].weather();

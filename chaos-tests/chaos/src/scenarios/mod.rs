@@ -36,8 +36,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use background::{BackgroundTraffic, open_the_way};
-use links::ScenarioLinks;
-use outage::{JOIN_LIMIT, StopMethod};
+use links::ScenarioNetworkLinks;
+use outage::{JOIN_LIMIT, ProcessStopMethod};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use stage::ScenarioContext;
@@ -281,7 +281,7 @@ pub async fn run(scenario: &ChaosScenario, settings: &ScenarioSettings, options:
     }
     // The links must live until the end of the run, because they carry the connections between the programs.
     let links = match scenario.needs {
-        ScenarioRequirement::Links | ScenarioRequirement::Shim => Some(ScenarioLinks::between(&mut topology).await?),
+        ScenarioRequirement::Links | ScenarioRequirement::Shim => Some(ScenarioNetworkLinks::between(&mut topology).await?),
         ScenarioRequirement::Any | ScenarioRequirement::Cluster => None,
     };
     let mut demo = DemoMesh::prepare(scenario.name, topology, options)?;
@@ -325,7 +325,7 @@ pub async fn run(scenario: &ChaosScenario, settings: &ScenarioSettings, options:
 }
 
 /// Runs a scenario that uses a [`ScenarioContext`].
-async fn staged(demo: &mut DemoMesh, links: &ScenarioLinks, name: &str, settings: &ScenarioSettings) -> anyhow::Result<()> {
+async fn staged(demo: &mut DemoMesh, links: &ScenarioNetworkLinks, name: &str, settings: &ScenarioSettings) -> anyhow::Result<()> {
     let rounds = settings.rounds;
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);
@@ -401,7 +401,7 @@ async fn zone_cp_restart(demo: &mut DemoMesh, rounds: u32) -> anyhow::Result<()>
         outage::kill_globals(demo).await?;
         for _ in 0..rounds {
             background.pass(BETWEEN).await;
-            outage::restart_zone(demo, "west", StopMethod::Killed).await?;
+            outage::restart_zone(demo, "west", ProcessStopMethod::Killed).await?;
         }
         outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT)).await?;
         outage::globals_return(demo).await

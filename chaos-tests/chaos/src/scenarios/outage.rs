@@ -16,7 +16,7 @@ use ursa_harness::mesh::topology::{DemoGlobalNode, DemoProxy, MESH, port};
 use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT, final_checks};
 use ursa_harness::processes::logs::AllowedLogLine;
 use ursa_harness::processes::metrics::ScrapedMetrics;
-use ursa_harness::processes::stages::StageLogReader;
+use ursa_harness::processes::stages::PropagationLogReader;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::traffic::registers;
 
@@ -61,7 +61,7 @@ pub async fn kill_globals(demo: &mut DemoMesh) -> anyhow::Result<()> {
 
 /// How a process is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopMethod {
+pub enum ProcessStopMethod {
     /// The process is killed with SIGKILL.
     Killed,
     /// The process gets SIGTERM, and this much time to exit.
@@ -72,7 +72,7 @@ pub enum StopMethod {
 ///
 /// # Errors
 /// If the control plane does not become ready again, or a proxy does not reconnect to it.
-pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: StopMethod) -> anyhow::Result<()> {
+pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: ProcessStopMethod) -> anyhow::Result<()> {
     let zone = demo.topology.zone(name).clone();
     let process = zone.control_plane();
     let proxies: Vec<DemoProxy> = zone.proxies().cloned().collect();
@@ -80,12 +80,12 @@ pub async fn restart_zone(demo: &mut DemoMesh, name: &str, how: StopMethod) -> a
     let before = endpoints(demo, &proxies).await?;
     let start = Instant::now();
     let how = match how {
-        StopMethod::Killed => {
+        ProcessStopMethod::Killed => {
             demo.fleet.signal(&process, Signal::SIGKILL)?;
             demo.fleet.wait_gone(&process, WAIT_TIMEOUT).await?;
             format!("kill -9 of {process}")
         }
-        StopMethod::Asked(grace) => {
+        ProcessStopMethod::Asked(grace) => {
             let ending = demo.fleet.terminate(&process, grace).await?;
             demo.report
                 .check(&format!("{process} shuts down gracefully on SIGTERM"), ending.clean, ending.how);
@@ -239,7 +239,7 @@ pub async fn globals_return(demo: &mut DemoMesh) -> anyhow::Result<()> {
         .did("all nodes are started; the first write is accepted", start.elapsed());
     let revision = answer.revision().context("the answer to a PUT has no revision")?;
     for zone in demo.topology.zones.clone() {
-        let mut stages = StageLogReader::new(demo.diagnostics(zone.ip));
+        let mut stages = PropagationLogReader::new(demo.diagnostics(zone.ip));
         stages
             .first(&format!("zone {} stores revision {revision}", zone.name), START_TIMEOUT, |e| {
                 e.stage == "stored" && e.revision >= revision

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_harness::faults::{LinkFaults, NetworkPartition};
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
-use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::oracles::leadership::FaultInjectionAttempts;
 use ursa_harness::processes::{POLL, PollOutcome, wait_through};
 use ursa_harness::report::milliseconds;
 use ursa_harness::zone_streams;
@@ -99,7 +99,7 @@ async fn leader_deaf(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
 /// Cuts the links of one follower, and checks that writes continue. The leader and the term must not change, even when the follower
 /// reconnects.
 async fn leaves_the_leader(stage: &mut ScenarioContext<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
-    let mut tries = FaultAttempts::default();
+    let mut tries = FaultInjectionAttempts::default();
     while tries.due() {
         let (leading, before) = stage.leader().await?;
         let follower = stage.another(leading.id)?;

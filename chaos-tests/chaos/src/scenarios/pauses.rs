@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use ursa_harness::faults::pause;
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::FaultAttempts;
+use ursa_harness::oracles::leadership::FaultInjectionAttempts;
 
 use crate::scenarios::stage::ScenarioContext;
 
@@ -61,7 +61,7 @@ pub async fn leader(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
 /// # Errors
 /// If the cluster does not recover.
 pub async fn follower(stage: &mut ScenarioContext<'_>) -> anyhow::Result<()> {
-    let mut tries = FaultAttempts::default();
+    let mut tries = FaultInjectionAttempts::default();
     while tries.due() {
         let (leader, before) = stage.leader().await?;
         let follower = stage.another(leader.id)?.name();

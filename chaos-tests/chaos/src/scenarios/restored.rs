@@ -6,7 +6,7 @@
 use anyhow::Context as _;
 use serde_json::json;
 use ursa_harness::client::TestHttpClient;
-use ursa_harness::faults::wipe::WipedFolder;
+use ursa_harness::faults::wipe::WipedDataFolder;
 use ursa_harness::mesh::topology::DemoZone;
 use ursa_harness::mesh::{DemoMesh, START_TIMEOUT};
 use ursa_harness::processes::logs::AllowedLogLine;
@@ -92,8 +92,8 @@ pub(super) async fn lose_and_restore(demo: &mut DemoMesh, file: &str, key: &str)
         .topology
         .globals
         .iter()
-        .map(|g| WipedFolder::begin(&places.data.join(g.name())));
-    let _lost: Vec<WipedFolder> = lost.collect::<anyhow::Result<_>>()?;
+        .map(|g| WipedDataFolder::begin(&places.data.join(g.name())));
+    let _lost: Vec<WipedDataFolder> = lost.collect::<anyhow::Result<_>>()?;
     let restore = ["restore", "--from", file, "--identity", key, "--config", &config];
     let said = places.operate(&restore).await?;
     demo.report.note(said.lines().next().unwrap_or_default());

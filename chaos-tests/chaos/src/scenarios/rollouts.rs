@@ -14,7 +14,7 @@ use ursa_harness::processes::wait::RateSchedule;
 use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
-use crate::scenarios::outage::{self, StopMethod};
+use crate::scenarios::outage::{self, ProcessStopMethod};
 use crate::scenarios::stage::ScenarioContext;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,7 +51,7 @@ async fn inject_fault(stage: &mut ScenarioContext<'_>, fault: Fault, zone: &str)
             kill::end(&stage.demo.fleet, &name)?;
             stage.demo.fleet.wait_ready(&name, START_TIMEOUT).await?;
         }
-        Fault::Zone => outage::restart_zone(stage.demo, zone, StopMethod::Killed).await?,
+        Fault::Zone => outage::restart_zone(stage.demo, zone, ProcessStopMethod::Killed).await?,
         Fault::Network => {
             stage.demo.report.injected("partition", &format!("zone {zone} is cut off"));
             stage.links.of_zone(zone, LinkFaults::CUT);

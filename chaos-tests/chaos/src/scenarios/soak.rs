@@ -114,7 +114,7 @@ async fn one(stage: &mut ScenarioContext<'_>, fault: Fault) -> anyhow::Result<()
         }
         Fault::RestartZone => {
             stage.demo.report.injected("kill", "the control plane of zone west");
-            outage::restart_zone(stage.demo, "west", outage::StopMethod::Killed).await?;
+            outage::restart_zone(stage.demo, "west", outage::ProcessStopMethod::Killed).await?;
             stage.whole("a zone's control plane was killed").await?;
             Ok(())
         }

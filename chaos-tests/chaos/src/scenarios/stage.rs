@@ -1,4 +1,4 @@
-//! The common environment of scenarios with single faults: a running cluster whose programs are connected through [`ScenarioLinks`], a random
+//! The common environment of scenarios with single faults: a running cluster whose programs are connected through [`ScenarioNetworkLinks`], a random
 //! generator, and the checks after every fault.
 //!
 //! Before the next fault begins, all nodes must agree on a leader, answer reads and accept writes.
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{DemoMesh, START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
-use ursa_harness::oracles::leadership::{self, ClusterRecovery, ExpectedLeadership, FaultAttempts, PartitionObservation};
+use ursa_harness::oracles::leadership::{self, ClusterRecovery, ExpectedLeadership, FaultInjectionAttempts, PartitionObservation};
 use ursa_harness::oracles::replicas;
 use ursa_harness::oracles::resource_limits::{self, UsageSampler};
 use ursa_harness::processes::wait::pause_until;
@@ -23,7 +23,7 @@ use ursa_harness::traffic::probe::WriteProbe;
 
 use crate::scenarios::background::BackgroundTraffic;
 use crate::scenarios::cluster::{self, RaftNodeView};
-use crate::scenarios::links::ScenarioLinks;
+use crate::scenarios::links::ScenarioNetworkLinks;
 
 /// Number of writes that must succeed after each fault.
 const AFTER: usize = 20;
@@ -34,7 +34,7 @@ pub struct ScenarioContext<'a> {
     /// The running mesh, with all its processes.
     pub demo: &'a mut DemoMesh,
     /// The network links between the programs.
-    pub links: &'a ScenarioLinks,
+    pub links: &'a ScenarioNetworkLinks,
     /// The background load that runs during the faults: traffic between workloads, and writes and reads at the global control plane.
     pub background: &'a BackgroundTraffic,
     /// Random generator, seeded for the run.
@@ -145,7 +145,7 @@ impl ScenarioContext<'_> {
 
     /// Checks that the leader and the term have not changed ([`leadership`]). A change on the first attempt does not fail the check: it is
     /// reported, and `tries` then tells the caller to repeat the fault.
-    pub fn same_leader(&mut self, tries: &mut FaultAttempts, before: RaftNodeView, after: RaftNodeView, during: &str) {
+    pub fn same_leader(&mut self, tries: &mut FaultInjectionAttempts, before: RaftNodeView, after: RaftNodeView, during: &str) {
         let of = |standing: RaftNodeView| (standing.leader.unwrap_or_default(), standing.term);
         let seen = PartitionObservation {
             before: of(before),

@@ -5,7 +5,7 @@
 //! A node that has lost acknowledged log entries must never vote. Once its old data folder is restored, the cluster accepts the node again,
 //! and sends it a snapshot.
 use ursa_harness::faults::kill;
-use ursa_harness::faults::wipe::WipedFolder;
+use ursa_harness::faults::wipe::WipedDataFolder;
 use ursa_harness::mesh::topology::DemoGlobalNode;
 use ursa_harness::mesh::{START_TIMEOUT, WAIT_TIMEOUT};
 use ursa_harness::oracles;
@@ -43,7 +43,7 @@ pub async fn run(stage: &mut ScenarioContext<'_>, rounds: u32) -> anyhow::Result
         // Use the newest log index of the other nodes as the upper bound for the log of the killed node.
         let has = newest(stage, &others).await?;
         let length = stage.demo.fleet.log_length(&name);
-        let wiped = WipedFolder::begin(&stage.demo.places.data.join(&name))?;
+        let wiped = WipedDataFolder::begin(&stage.demo.places.data.join(&name))?;
         kill::end(&stage.demo.fleet, &name)?;
         stage.demo.fleet.may_end(&name)?;
         let ended = wait_through("the wiped node is refused and ends", START_TIMEOUT, POLL, async || {

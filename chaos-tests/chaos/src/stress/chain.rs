@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
 use ursa_harness::clouds::proxies::{PORTS, resource};
 use ursa_harness::clouds::{TestMesh, until};
-use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::links::NetworkLinkProfile;
 use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 pub(super) const SERVICES: [&str; 3] = ["front", "cart", "stock"];
@@ -111,7 +111,12 @@ pub(super) fn call() -> CallSpec {
 impl Chains {
     /// Starts a new mesh whose only policies are an identity, a permission and the request timeout. Waits until all instances get calls.
     pub(super) async fn start(paths: TestMeshPaths, layout: Layout) -> anyhow::Result<Self> {
-        let mut clouds = Box::pin(MeshBuilder::new(paths).distance(LinkProfile::new(Duration::from_millis(4))).start()).await?;
+        let mut clouds = Box::pin(
+            MeshBuilder::new(paths)
+                .distance(NetworkLinkProfile::new(Duration::from_millis(4)))
+                .start(),
+        )
+        .await?;
         for resource in resources(layout) {
             clouds.node(1)?.put(resource).await?;
         }

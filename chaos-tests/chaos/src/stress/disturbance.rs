@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use ursa_harness::clouds::until;
 use ursa_harness::processes::wait::pause_until;
-use ursa_test_kit::workloads::{BodyShape, Code, ServerFault, SteadyCalls, WorkloadProtocol, WorkloadServer};
+use ursa_test_kit::workloads::{Code, HttpBodyProfile, PeriodicCallsHandle, ServerFault, WorkloadProtocol, WorkloadServer};
 
 use super::Zones;
 use super::chain::{Chain, Chains, INSTANCES, Instance, Layout, PERIOD, SERVICES, TIMEOUT, call};
@@ -100,7 +100,7 @@ impl Disturbance {
         }
         let recovery = Instant::now() + self.aftermath();
         pause_until(recovery + RECOVERED).await;
-        join_all(load.into_iter().map(SteadyCalls::stop)).await;
+        join_all(load.into_iter().map(PeriodicCallsHandle::stop)).await;
         let tally = |index: usize| Tally::of(&chains.all[index], before[index], began, recovery);
         let verdict = |index: usize| Verdict {
             protocol: chains.all[index].protocol,
@@ -116,7 +116,7 @@ impl Disturbance {
             Self::Burst => {
                 let more = Vec::from_iter(chains.all.iter().map(|chain| chain.client().call_steadily(call(), PERIOD * 2 / 3)));
                 pause(LENGTH).await;
-                join_all(more.into_iter().map(SteadyCalls::stop)).await;
+                join_all(more.into_iter().map(PeriodicCallsHandle::stop)).await;
             }
             Self::SlowRequests => {
                 // Each chain must get the same number of slow requests, so they are counted, and not timed.
@@ -150,13 +150,13 @@ impl Disturbance {
             }
             Self::SlowReaders => {
                 let download = call()
-                    .download(BodyShape::chunks(1000, 64 << 10, Duration::ZERO))
+                    .download(HttpBodyProfile::chunks(1000, 64 << 10, Duration::ZERO))
                     .stalled()
                     .deadline(2 * LENGTH);
                 let start = |chain: &Chain| chain.client().clone().without_record().call_steadily(download.clone(), 2 * PERIOD);
                 let downloads = Vec::from_iter(chains.all.iter().map(start));
                 pause(LENGTH).await;
-                join_all(downloads.into_iter().map(SteadyCalls::stop)).await;
+                join_all(downloads.into_iter().map(PeriodicCallsHandle::stop)).await;
             }
             Self::Drain => {
                 let (is_done, output, notes) = chains

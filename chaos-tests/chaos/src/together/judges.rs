@@ -16,7 +16,7 @@ use super::calls::{self, BackgroundLoad, CallObservation, LongLivedConnection};
 use super::dump::{ENDPOINTS, EnvoyConfigDump};
 use super::model::{ExpectedCallOutcomes, MeshModel, list, text};
 use super::policies::pick;
-use super::tally::{CheckMismatch, ConsistencyCheck, ConvergenceDeadline};
+use super::tally::{ConsistencyCheck, ConsistencyMismatch, ConvergenceDeadline};
 use super::topology::{self, EDGE, GLOBAL, ModelCall, ModelCallOutcome, ModelPort, ModelProxy, REQUESTS, ROAM, SERVERS, ZONES};
 
 /// Maximum number of calls, after one step, whose outcomes the step has changed.
@@ -41,7 +41,7 @@ pub enum TrafficGuarantee {
 }
 
 /// The state before a step, with the calls that go on during it.
-pub struct StepMonitor {
+pub struct RandomStepMonitor {
     before: MeshModel,
     load: BackgroundLoad,
     /// The open connections, each with the instance that has answered on it.
@@ -49,7 +49,7 @@ pub struct StepMonitor {
 }
 
 /// The configurations of some Envoys before a step.
-pub struct ConfigDumpsBefore {
+pub struct BaselineConfigDumps {
     /// The zones that the open rollout had reached. If it skips a wave during the step, the dumps prove nothing.
     reached: Vec<&'static str>,
     of_proxies: Vec<(ModelProxy, EnvoyConfigDump)>,
@@ -57,7 +57,7 @@ pub struct ConfigDumpsBefore {
 
 impl Tester {
     /// Opens connections and starts the load, with the calls that work now and that `include` accepts.
-    pub async fn watch(&mut self, include: impl Fn(ModelCall) -> bool) -> StepMonitor {
+    pub async fn watch(&mut self, include: impl Fn(ModelCall) -> bool) -> RandomStepMonitor {
         // On a busy machine, a short timeout also ends requests that the application answers at once.
         let is_steady = |call: &ModelCall| include(*call) && self.model.works(*call) && !self.model.has_short_timeout(*call);
         let working: Vec<ModelCall> = ModelCall::quick().filter(is_steady).collect();
@@ -69,7 +69,7 @@ impl Tester {
             let answered = |server: &ModelProxy| matches!(&outcome, ModelCallOutcome::Answer(instance, _) if instance == server.name);
             (connection, SERVERS.into_iter().find(answered))
         };
-        StepMonitor {
+        RandomStepMonitor {
             before: self.model.clone(),
             connections: futures::future::join_all(calls.concat().into_iter().map(open)).await,
             load: BackgroundLoad::start(working, self.samples.random()),
@@ -77,8 +77,8 @@ impl Tester {
     }
 
     /// Waits until the step is in effect, and asks the judges that follow every step.
-    pub async fn judge(&mut self, watch: StepMonitor, promise: TrafficGuarantee) -> anyhow::Result<()> {
-        let StepMonitor { before, load, connections } = watch;
+    pub async fn judge(&mut self, watch: RandomStepMonitor, promise: TrafficGuarantee) -> anyhow::Result<()> {
+        let RandomStepMonitor { before, load, connections } = watch;
         self.settle().await?;
         self.follow().await?;
         let calls = self.judge_calls(&before).await?;
@@ -113,7 +113,7 @@ impl Tester {
         judge: ConsistencyCheck,
         subject: impl Display,
         patience: &ConvergenceDeadline,
-        mut problem: impl AsyncFnMut(&mut Self) -> anyhow::Result<CheckMismatch>,
+        mut problem: impl AsyncFnMut(&mut Self) -> anyhow::Result<ConsistencyMismatch>,
     ) -> anyhow::Result<()> {
         let first = problem(self).await?;
         let mut last = first.clone();
@@ -292,7 +292,7 @@ impl Tester {
     }
 
     /// Compares `why` with three real calls. The outcomes `mayFail` and `unknown` promise nothing.
-    async fn why_problem(&mut self, call: ModelCall) -> anyhow::Result<CheckMismatch> {
+    async fn why_problem(&mut self, call: ModelCall) -> anyhow::Result<ConsistencyMismatch> {
         let ((host, port), scheme) = (call.authority(), if call.request.port == ModelPort::Tcp { "tcp" } else { "http" });
         let address = format!("{scheme}://{host}:{port}{}", call.request.path).replace('/', "%2F");
         let results = futures::future::join_all([call; 3].map(calls::make)).await;
@@ -328,16 +328,20 @@ impl Tester {
     }
 
     /// Reads the configurations of `proxies`.
-    pub async fn dumps(&self, proxies: impl IntoIterator<Item = ModelProxy>) -> anyhow::Result<ConfigDumpsBefore> {
+    pub async fn dumps(&self, proxies: impl IntoIterator<Item = ModelProxy>) -> anyhow::Result<BaselineConfigDumps> {
         let dump = async |proxy| anyhow::Ok((proxy, EnvoyConfigDump::of(&self.mesh.admin(proxy)).await?));
-        Ok(ConfigDumpsBefore {
+        Ok(BaselineConfigDumps {
             reached: self.model.reached.clone(),
             of_proxies: futures::future::try_join_all(proxies.into_iter().map(dump)).await?,
         })
     }
 
     /// Compares the plan of a change with what has changed in the Envoys since the dumps `before`.
-    pub async fn judge_plan(&mut self, plan: &Value, ConfigDumpsBefore { reached, of_proxies }: ConfigDumpsBefore) -> anyhow::Result<()> {
+    pub async fn judge_plan(
+        &mut self,
+        plan: &Value,
+        BaselineConfigDumps { reached, of_proxies }: BaselineConfigDumps,
+    ) -> anyhow::Result<()> {
         let patience = ConvergenceDeadline::new();
         for (proxy, before) in of_proxies {
             let group = planned_for(plan, proxy).unwrap_or(&Value::Null);
@@ -361,7 +365,7 @@ impl Tester {
     }
 
     /// Compares the Envoys with their dumps from before a restart.
-    pub async fn judge_restart(&mut self, ConfigDumpsBefore { reached, of_proxies }: ConfigDumpsBefore) -> anyhow::Result<()> {
+    pub async fn judge_restart(&mut self, BaselineConfigDumps { reached, of_proxies }: BaselineConfigDumps) -> anyhow::Result<()> {
         let patience = ConvergenceDeadline::new();
         for (proxy, before) in of_proxies {
             let problem = async |tester: &mut Self| {

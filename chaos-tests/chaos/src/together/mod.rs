@@ -34,7 +34,7 @@ use self::mesh::RandomTestMesh;
 use self::model::{MeshModel, ModelPolicies};
 use self::steps::OpenRollout;
 pub use self::steps::RandomStepKind;
-use self::tally::{CheckCounts, ConsistencyCheck};
+use self::tally::{ConsistencyCheck, ConsistencyCheckCounts};
 use self::topology::{GLOBAL, ZONES};
 
 /// The settings of a run.
@@ -98,7 +98,7 @@ struct Tester {
     rng: StdRng,
     /// Chooses the calls and proxies that the judges look at. It is apart from `rng`, so that their results do not change the steps.
     samples: StdRng,
-    tally: CheckCounts,
+    tally: ConsistencyCheckCounts,
     /// The number of the current step.
     number: usize,
     /// The revision and the policies of the global control plane after each of the last steps.
@@ -122,7 +122,7 @@ impl Tester {
             },
             rng: StdRng::seed_from_u64(seed),
             samples: StdRng::seed_from_u64(!seed),
-            tally: CheckCounts::default(),
+            tally: ConsistencyCheckCounts::default(),
             number: 0,
             history: Vec::new(),
             backup: ModelPolicies::new(),

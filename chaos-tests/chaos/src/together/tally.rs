@@ -38,7 +38,7 @@ pub enum ConsistencyCheck {
 }
 
 /// A judge's description of a disagreement, or `None` if both sides agree.
-pub type CheckMismatch = Option<String>;
+pub type ConsistencyMismatch = Option<String>;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -49,14 +49,14 @@ struct Counts {
 
 /// The counts of a run.
 #[derive(Debug, Default)]
-pub struct CheckCounts {
+pub struct ConsistencyCheckCounts {
     judges: BTreeMap<ConsistencyCheck, Counts>,
     events: BTreeMap<String, usize>,
 }
 
-impl CheckCounts {
+impl ConsistencyCheckCounts {
     /// Counts one comparison, and prints it if it is a disagreement.
-    pub fn record(&mut self, judge: ConsistencyCheck, subject: impl Display, problem: CheckMismatch) {
+    pub fn record(&mut self, judge: ConsistencyCheck, subject: impl Display, problem: ConsistencyMismatch) {
         let counts = self.judges.entry(judge).or_default();
         counts.compared += 1;
         if let Some(problem) = problem {
@@ -83,7 +83,7 @@ impl CheckCounts {
     }
 }
 
-impl Display for CheckCounts {
+impl Display for ConsistencyCheckCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (event, count) in &self.events {
             writeln!(f, "{count:>7} {event}")?;

@@ -15,11 +15,11 @@ use ursa_harness::client::{ConnectionMode, TestHttpClient, TimedResponse};
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::mesh::topology::{DemoProxy, DemoZone};
 use ursa_harness::mesh::{DemoMesh, WAIT_TIMEOUT, describe, echo_reply};
-use ursa_harness::processes::stages::StageLogReader;
+use ursa_harness::processes::stages::PropagationLogReader;
 use ursa_harness::report::TimingRow;
 use ursa_harness::times::DurationHistogram;
 use ursa_harness::traffic::RequestTemplate;
-use ursa_harness::traffic::switch::{PolicySwitchOutcome, PolicySwitchProbe, PolicyVersionSeen};
+use ursa_harness::traffic::switch::{ObservedPolicyVersion, PolicySwitchOutcome, PolicySwitchProbe};
 
 /// A change without an effect after this time counts as lost.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -88,17 +88,17 @@ pub async fn run(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let mut toggles = prepare(demo).await?;
     // The PUTs go to the nodes in turn. The receiving node's `/stages` endpoint shows when a change was committed.
     let nodes = demo.nodes()?;
-    let mut committed: Vec<StageLogReader> = demo
+    let mut committed: Vec<PropagationLogReader> = demo
         .topology
         .globals
         .iter()
-        .map(|g| StageLogReader::new(demo.diagnostics(g.ip)))
+        .map(|g| PropagationLogReader::new(demo.diagnostics(g.ip)))
         .collect();
-    let mut zones: Vec<(String, StageLogReader)> = demo
+    let mut zones: Vec<(String, PropagationLogReader)> = demo
         .topology
         .zones
         .iter()
-        .map(|z| (z.name.clone(), StageLogReader::new(demo.diagnostics(z.ip))))
+        .map(|z| (z.name.clone(), PropagationLogReader::new(demo.diagnostics(z.ip))))
         .collect();
     let (mut new, mut kept, mut totals) = (
         PolicySwitchProbe::new(ConnectionMode::NewConnection),
@@ -178,8 +178,8 @@ async fn prepare(demo: &mut DemoMesh) -> anyhow::Result<[Toggle; 2]> {
         .await?
         .success()?;
     let side = |answer: &TimedResponse| match origin(answer) {
-        Ok(From::West) => PolicyVersionSeen::New,
-        _ => PolicyVersionSeen::Old,
+        Ok(From::West) => ObservedPolicyVersion::New,
+        _ => ObservedPolicyVersion::Old,
     };
     PolicySwitchProbe::new(ConnectionMode::NewConnection)
         .watch(&toggles[1].template, Instant::now(), WAIT_TIMEOUT, side)
@@ -193,7 +193,7 @@ async fn one(
     global: &TestHttpClient,
     toggle: &mut Toggle,
     form: usize,
-    [committed, zone]: [&mut StageLogReader; 2],
+    [committed, zone]: [&mut PropagationLogReader; 2],
     [new, kept]: [&mut PolicySwitchProbe; 2],
     totals: &mut Totals,
 ) -> anyhow::Result<()> {
@@ -201,11 +201,11 @@ async fn one(
     zone.skip().await?;
     let form_of = toggle.form_of;
     let side = |answer: &TimedResponse| match origin(answer) {
-        Err(why) => PolicyVersionSeen::Wrong(why),
+        Err(why) => ObservedPolicyVersion::Wrong(why),
         Ok(from) => match form_of(from) {
-            Some(seen) if seen == form => PolicyVersionSeen::New,
-            Some(_) => PolicyVersionSeen::Old,
-            None => PolicyVersionSeen::Wrong(format!("an answer from {from:?}")),
+            Some(seen) if seen == form => ObservedPolicyVersion::New,
+            Some(_) => ObservedPolicyVersion::Old,
+            None => ObservedPolicyVersion::Wrong(format!("an answer from {from:?}")),
         },
     };
     let sent_unix = SystemTime::now().duration_since(UNIX_EPOCH)?;
@@ -319,9 +319,9 @@ async fn restore(demo: &mut DemoMesh, global: &TestHttpClient) -> anyhow::Result
     demo.apply("mesh-http-route-90-10.yaml").await?;
     let side = |answer: &TimedResponse| {
         if origin(answer) == Ok(From::West) {
-            PolicyVersionSeen::New
+            ObservedPolicyVersion::New
         } else {
-            PolicyVersionSeen::Old
+            ObservedPolicyVersion::Old
         }
     };
     PolicySwitchProbe::new(ConnectionMode::NewConnection)

@@ -4,7 +4,7 @@
 //! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
 use anyhow::Context as _;
 use ursa_chaos::scenarios::background::{BackgroundTraffic, open_the_way};
-use ursa_chaos::scenarios::outage::{self, StopMethod};
+use ursa_chaos::scenarios::outage::{self, ProcessStopMethod};
 use ursa_chaos::scenarios::{graceful, leader};
 use ursa_harness::mesh::DemoMesh;
 
@@ -46,7 +46,7 @@ async fn outage(demo: &mut DemoMesh) -> anyhow::Result<()> {
     let done = async {
         outage::kill_globals(demo).await?;
         background.pass(CALM).await;
-        outage::restart_zone(demo, "west", StopMethod::Killed).await?;
+        outage::restart_zone(demo, "west", ProcessStopMethod::Killed).await?;
         background.pass(CALM).await;
         outage::join_sidecar(demo, "backend-west-2", None).await?;
         demo.report.step("7. The global control plane returns");

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use ursa_fuzz::{FuzzCheckResult, FuzzTarget, ParseOutcome};
 use ursa_pki::age::{AgeIdentity, AgeRecipient, DecryptingReader};
 use ursa_pki::token::{
-    self, DataplaneClaims, KeySet, Revocations, SigningKey, TokenClaims, UnverifiedClaims, UserClaims, ZoneClaims, provider,
+    self, DataplaneClaims, Revocations, SigningKey, TokenClaims, TokenKeySet, UnverifiedClaims, UserClaims, ZoneClaims, provider,
 };
 use ursa_runtime::text as tokens_in;
 
@@ -20,7 +20,7 @@ const NOW: i64 = 1_800_000_000;
 const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
 
 /// Validates a token and returns its claims as text.
-fn claims<C: TokenClaims + std::fmt::Debug>(token: &str, keys: &KeySet, now: OffsetDateTime) -> Result<String, String> {
+fn claims<C: TokenClaims + std::fmt::Debug>(token: &str, keys: &TokenKeySet, now: OffsetDateTime) -> Result<String, String> {
     let valid = token::validate::<C>(token, keys, &Revocations::new(), now);
     valid.map(|valid| format!("{:?}", valid.claims)).map_err(|why| why.to_string())
 }
@@ -28,7 +28,7 @@ fn claims<C: TokenClaims + std::fmt::Debug>(token: &str, keys: &KeySet, now: Off
 pub fn tokens() -> anyhow::Result<FuzzTarget> {
     let now = OffsetDateTime::from_unix_timestamp(NOW)?;
     let key = SigningKey::parse(KEY)?;
-    let keys = KeySet::from_iter([("1", key.verifying_key())]);
+    let keys = TokenKeySet::from_iter([("1", key.verifying_key())]);
     let user = UserClaims {
         name: "mesh-system:admin".into(),
         groups: vec!["mesh-system:admin".into()],
@@ -71,7 +71,7 @@ pub fn tokens() -> anyhow::Result<FuzzTarget> {
                 false => ParseOutcome::Refused(format!("{faults:?}")),
             });
         }
-        let _keys = provider::ProviderKeys::read(text.as_bytes());
+        let _keys = provider::OidcProviderKeys::read(text.as_bytes());
         let _found = tokens_in::jwt(text);
         let read = [
             claims::<UserClaims>(text, &keys, now),

@@ -1,6 +1,6 @@
 //! Two private parsers of the store: for log records, and for messages between nodes. They are compiled again here, so that they need not be public
 //! for a test. This module also has the items that they import. `main.rs` makes `log` and `defects` available at the paths that they expect.
-pub use ursa_store::PeerRefusal;
+pub use ursa_store::PeerCallRejection;
 
 pub mod log {
     pub use ursa_store::log::{EntryId, PersistedVote};

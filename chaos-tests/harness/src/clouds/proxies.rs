@@ -5,7 +5,7 @@ use http::Method;
 use serde_json::{Value, json};
 use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-use super::{HostApi, TestMesh, until};
+use super::{NamespacedApiClient, TestMesh, until};
 use crate::builder::{MeshComponent, ProxyBuilder, port};
 use crate::client::{HttpTarget, TestHttpClient};
 
@@ -181,7 +181,7 @@ impl TestMesh {
         let name = spec.name.clone();
         self.start(host.clone(), spec).await?;
         let api = TestHttpClient::new(HttpTarget::Tcp((ip, port::READINESS).into()));
-        let readiness = HostApi { host, api };
+        let readiness = NamespacedApiClient { host, api };
         until(&format!("{name} is ready"), async || {
             readiness.call(Method::GET, "/ready", None).await.map(drop)
         })

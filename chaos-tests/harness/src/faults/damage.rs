@@ -12,7 +12,7 @@ use anyhow::Context as _;
 /// How a node's files are damaged. The selected files are sorted by name and treated as one byte sequence, so the newest file is at the
 /// end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileDamageKind {
+pub enum FileCorruptionKind {
     /// Removes the last byte.
     LastByte,
     /// Removes bytes from the end. The first value is a percentage of the length, and the second is the minimum number of bytes.
@@ -25,7 +25,7 @@ pub enum FileDamageKind {
 
 /// The expected result of starting a node whose files were damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpectedDamageOutcome {
+pub enum ExpectedCorruptionOutcome {
     /// The damaged data can be rebuilt from other files, or contains nothing that is needed: the node starts.
     Repaired,
     /// The node refuses to start, because data that it acknowledged is missing or may be missing. Its error message contains this text.
@@ -38,7 +38,7 @@ pub enum ExpectedDamageOutcome {
 
 /// One way to damage a node's data folder. It affects the files in the subfolder `part` whose names end with `suffix`.
 #[derive(Clone, Copy, Debug)]
-pub struct DamageCase {
+pub struct DataCorruptionCase {
     /// The name of this kind of damage.
     pub name: &'static str,
     /// The subfolder of the data folder that holds the files. Empty for the data folder itself.
@@ -46,18 +46,18 @@ pub struct DamageCase {
     /// The suffix of the files' names.
     pub suffix: &'static str,
     /// How the files are changed: truncated, deleted, or with one bit flipped.
-    pub harm: FileDamageKind,
+    pub harm: FileCorruptionKind,
     /// The expected result of starting the node after this damage.
-    pub expected: ExpectedDamageOutcome,
+    pub expected: ExpectedCorruptionOutcome,
 }
 
 const fn damage(
     name: &'static str,
     (part, suffix): (&'static str, &'static str),
-    harm: FileDamageKind,
-    expected: ExpectedDamageOutcome,
-) -> DamageCase {
-    DamageCase {
+    harm: FileCorruptionKind,
+    expected: ExpectedCorruptionOutcome,
+) -> DataCorruptionCase {
+    DataCorruptionCase {
         name,
         part,
         suffix,
@@ -73,90 +73,90 @@ const LOCAL: (&str, &str) = ("local", "");
 /// compacted its log up to the older snapshot.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
 /// The expectation that the node refuses to start, with an error that names its log folder.
-const NAMES_LOG: ExpectedDamageOutcome = ExpectedDamageOutcome::Refused("/log");
+const NAMES_LOG: ExpectedCorruptionOutcome = ExpectedCorruptionOutcome::Refused("/log");
 /// A number of bytes that exceeds the size of one unsynced batch of log entries. Removing this many bytes from the end of the log always
 /// removes acknowledged entries.
 const MUCH: u64 = 16 << 10;
 
 /// All kinds of file damage that are tested. The kinds that reveal the most about a node's recovery come first.
-pub const ALL: [DamageCase; 13] = [
-    damage("the log lacks its last tenth", LOG, FileDamageKind::Tail(10, MUCH), NAMES_LOG),
-    damage("the log is gone", LOG, FileDamageKind::Gone, NAMES_LOG),
+pub const ALL: [DataCorruptionCase; 13] = [
+    damage("the log lacks its last tenth", LOG, FileCorruptionKind::Tail(10, MUCH), NAMES_LOG),
+    damage("the log is gone", LOG, FileCorruptionKind::Gone, NAMES_LOG),
     damage(
         "the log lacks its last byte",
         LOG,
-        FileDamageKind::LastByte,
-        ExpectedDamageOutcome::Either("/log"),
+        FileCorruptionKind::LastByte,
+        ExpectedCorruptionOutcome::Either("/log"),
     ),
-    damage("a bit of the log's middle is flipped", LOG, FileDamageKind::Flip(50), NAMES_LOG),
+    damage("a bit of the log's middle is flipped", LOG, FileCorruptionKind::Flip(50), NAMES_LOG),
     damage(
         "a bit of the log's end is flipped",
         LOG,
-        FileDamageKind::Flip(100),
-        ExpectedDamageOutcome::Either("/log"),
+        FileCorruptionKind::Flip(100),
+        ExpectedCorruptionOutcome::Either("/log"),
     ),
-    damage("a bit of the log's header is flipped", LOG, FileDamageKind::Flip(0), NAMES_LOG),
+    damage("a bit of the log's header is flipped", LOG, FileCorruptionKind::Flip(0), NAMES_LOG),
     damage(
         "a bit of the local database is flipped",
         LOCAL,
-        FileDamageKind::Flip(50),
-        ExpectedDamageOutcome::Repaired,
+        FileCorruptionKind::Flip(50),
+        ExpectedCorruptionOutcome::Repaired,
     ),
     damage(
         "the local database is cut in half",
         LOCAL,
-        FileDamageKind::Tail(50, 1),
-        ExpectedDamageOutcome::Repaired,
+        FileCorruptionKind::Tail(50, 1),
+        ExpectedCorruptionOutcome::Repaired,
     ),
     damage(
         "node.json is cut in half",
         ("", "node.json"),
-        FileDamageKind::Tail(50, 1),
-        ExpectedDamageOutcome::Refused("/node.json"),
+        FileCorruptionKind::Tail(50, 1),
+        ExpectedCorruptionOutcome::Refused("/node.json"),
     ),
     damage(
         "peers.json is gone",
         ("", "peers.json"),
-        FileDamageKind::Gone,
-        ExpectedDamageOutcome::Refused("/peers.json"),
+        FileCorruptionKind::Gone,
+        ExpectedCorruptionOutcome::Refused("/peers.json"),
     ),
     // While the log is intact, the node does not need the `confirmed` file.
     damage(
         "the note of what was confirmed is gone",
         ("", "confirmed"),
-        FileDamageKind::Gone,
-        ExpectedDamageOutcome::Repaired,
+        FileCorruptionKind::Gone,
+        ExpectedCorruptionOutcome::Repaired,
     ),
     // The node can recover from the previous snapshot and the log after it.
     damage(
         "a bit of the newest snapshot is flipped",
         SNAPSHOTS,
-        FileDamageKind::Flip(100),
-        ExpectedDamageOutcome::Repaired,
+        FileCorruptionKind::Flip(100),
+        ExpectedCorruptionOutcome::Repaired,
     ),
     damage(
         "the snapshots are gone",
         SNAPSHOTS,
-        FileDamageKind::Gone,
-        ExpectedDamageOutcome::Refused("no snapshot that can be read"),
+        FileCorruptionKind::Gone,
+        ExpectedCorruptionOutcome::Refused("no snapshot that can be read"),
     ),
 ];
 
 /// A damaged folder, with a copy of its original.
 #[derive(Debug)]
-pub struct DamagedFolder {
+pub struct CorruptedDataFolder {
     folder: PathBuf,
     copy: PathBuf,
     /// Description of the damage, for the report.
     pub what: String,
 }
 
-impl DamageCase {
+impl DataCorruptionCase {
     /// Makes a backup copy of `folder`, and then damages the files in `folder`.
     ///
     /// # Errors
     /// If no file matches, the files are too short, or a file cannot be read or written.
-    pub fn begin(&self, folder: &Path) -> anyhow::Result<DamagedFolder> {
+    pub fn begin(&self, folder: &Path) -> anyhow::Result<CorruptedDataFolder> {
         let mut files = Vec::new();
         walk(&folder.join(self.part), self.part == LOCAL.0, &mut files)?;
         files.retain(|f| f.to_string_lossy().ends_with(self.suffix));
@@ -169,13 +169,13 @@ impl DamageCase {
         let copy = folder.with_extension("copy");
         copy_all(folder, &copy)?;
         let what = match self.harm {
-            FileDamageKind::LastByte => cut(&mut parts, 1)?,
-            FileDamageKind::Tail(percent, least) => {
+            FileCorruptionKind::LastByte => cut(&mut parts, 1)?,
+            FileCorruptionKind::Tail(percent, least) => {
                 let gone = (all * percent / 100).max(least);
                 anyhow::ensure!(gone < all, "{}: {} has {all} bytes of it, too few", self.name, folder.display());
                 cut(&mut parts, gone)?
             }
-            FileDamageKind::Flip(percent) => {
+            FileCorruptionKind::Flip(percent) => {
                 let mut at = (all * percent / 100).min(all - 1);
                 let hit = parts.iter().find(|(_, length)| {
                     let here = at < *length;
@@ -186,14 +186,14 @@ impl DamageCase {
                 flip(file, at)?;
                 format!("{}, byte {at} of {length}", name_of(file))
             }
-            FileDamageKind::Gone => {
+            FileCorruptionKind::Gone => {
                 for (file, _) in &parts {
                     fs::remove_file(file)?;
                 }
                 format!("{} files, {all} bytes", parts.len())
             }
         };
-        Ok(DamagedFolder {
+        Ok(CorruptedDataFolder {
             folder: folder.to_owned(),
             copy,
             what: format!("{}: {what}", self.name),
@@ -219,7 +219,7 @@ fn name_of(file: &Path) -> String {
     file.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl DamagedFolder {
+impl CorruptedDataFolder {
     /// Restores the folder from the undamaged copy.
     ///
     /// # Errors
@@ -348,10 +348,10 @@ mod tests {
             lengths
         };
         let much = usize::try_from(MUCH).unwrap();
-        assert_eq!(lengths(FileDamageKind::LastByte), [Some(2 * much), Some(2 * much - 1)]);
-        assert_eq!(lengths(FileDamageKind::Tail(10, MUCH)), [Some(2 * much), Some(much)]);
-        assert_eq!(lengths(FileDamageKind::Tail(75, 1)), [Some(much), None]);
-        assert_eq!(lengths(FileDamageKind::Gone), [None, None]);
+        assert_eq!(lengths(FileCorruptionKind::LastByte), [Some(2 * much), Some(2 * much - 1)]);
+        assert_eq!(lengths(FileCorruptionKind::Tail(10, MUCH)), [Some(2 * much), Some(much)]);
+        assert_eq!(lengths(FileCorruptionKind::Tail(75, 1)), [Some(much), None]);
+        assert_eq!(lengths(FileCorruptionKind::Gone), [None, None]);
     }
 
     #[test]
@@ -359,7 +359,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (folder, _) = folder(dir.path());
         let error = |harm, suffix| format!("{}", damage("it", ("log", suffix), harm, NAMES_LOG).begin(&folder).unwrap_err());
-        assert!(error(FileDamageKind::Gone, ".nothing").contains("has no such file"));
-        assert!(error(FileDamageKind::Tail(10, MIB), ".log").contains("too few"));
+        assert!(error(FileCorruptionKind::Gone, ".nothing").contains("has no such file"));
+        assert!(error(FileCorruptionKind::Tail(10, MIB), ".log").contains("too few"));
     }
 }

@@ -32,4 +32,4 @@ pub mod slow_sync;
 pub mod wipe;
 
 pub use partition::NetworkPartition;
-pub use proxy::{DirectionFault, FaultProxy, LinkFaults};
+pub use proxy::{FaultProxy, LinkFaults, OneWayNetworkFault};

@@ -26,7 +26,7 @@ const QUEUE: usize = 64;
 
 /// How the fault proxy treats the bytes that flow in one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum DirectionFault {
+pub enum OneWayNetworkFault {
     /// The bytes are forwarded at once.
     #[default]
     Open,
@@ -40,9 +40,9 @@ pub enum DirectionFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct LinkFaults {
     /// The fault in the direction from the client to the server.
-    pub there: DirectionFault,
+    pub there: OneWayNetworkFault,
     /// The fault in the direction from the server to the client.
-    pub back: DirectionFault,
+    pub back: OneWayNetworkFault,
     /// Existing and new connections are reset.
     pub cut: bool,
 }
@@ -50,32 +50,32 @@ pub struct LinkFaults {
 impl LinkFaults {
     /// No fault.
     pub const HEALTHY: Self = Self {
-        there: DirectionFault::Open,
-        back: DirectionFault::Open,
+        there: OneWayNetworkFault::Open,
+        back: OneWayNetworkFault::Open,
         cut: false,
     };
     /// Existing and new connections are reset, so both sides know that the other one is gone.
     pub const CUT: Self = Self {
-        there: DirectionFault::Open,
-        back: DirectionFault::Open,
+        there: OneWayNetworkFault::Open,
+        back: OneWayNetworkFault::Open,
         cut: true,
     };
     /// Connections stay open and new ones are accepted, but no data passes: a partition, or a half-open connection.
     pub const SILENT: Self = Self {
-        there: DirectionFault::Silent,
-        back: DirectionFault::Silent,
+        there: OneWayNetworkFault::Silent,
+        back: OneWayNetworkFault::Silent,
         cut: false,
     };
     /// Data from the client is held back; data from the server arrives.
     pub const HOLD_REQUESTS: Self = Self {
-        there: DirectionFault::Silent,
-        back: DirectionFault::Open,
+        there: OneWayNetworkFault::Silent,
+        back: OneWayNetworkFault::Open,
         cut: false,
     };
     /// Data from the client arrives; data from the server is held back.
     pub const HOLD_RESPONSES: Self = Self {
-        there: DirectionFault::Open,
-        back: DirectionFault::Silent,
+        there: OneWayNetworkFault::Open,
+        back: OneWayNetworkFault::Silent,
         cut: false,
     };
 
@@ -83,8 +83,8 @@ impl LinkFaults {
     #[must_use]
     pub fn slow(each_way: Duration) -> Self {
         Self {
-            there: DirectionFault::Delayed(each_way),
-            back: DirectionFault::Delayed(each_way),
+            there: OneWayNetworkFault::Delayed(each_way),
+            back: OneWayNetworkFault::Delayed(each_way),
             cut: false,
         }
     }
@@ -189,7 +189,7 @@ async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<L
     // While the client-to-server direction is blocked (`Silent`), also delay the connection to the server.
     let mut heard = weather.clone();
     let through = async {
-        until(&mut heard, |w| w.there != DirectionFault::Silent).await;
+        until(&mut heard, |w| w.there != OneWayNetworkFault::Silent).await;
         TcpStream::connect(to).await
     };
     let server = tokio::select! {
@@ -232,7 +232,7 @@ async fn pass(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     mut weather: watch::Receiver<LinkFaults>,
-    way: impl Fn(&LinkFaults) -> DirectionFault,
+    way: impl Fn(&LinkFaults) -> OneWayNetworkFault,
     count: &AtomicU64,
 ) -> io::Result<()> {
     let (queue, mut queued) = mpsc::channel::<(Instant, Bytes)>(QUEUE);
@@ -242,8 +242,8 @@ async fn pass(
             let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
             let length = from.read_buf(&mut piece).await?;
             let delay = match way(&seen.borrow()) {
-                DirectionFault::Delayed(delay) => delay,
-                DirectionFault::Open | DirectionFault::Silent => Duration::ZERO,
+                OneWayNetworkFault::Delayed(delay) => delay,
+                OneWayNetworkFault::Open | OneWayNetworkFault::Silent => Duration::ZERO,
             };
             // An empty chunk in the queue tells the writer that the sender has closed its side of the connection.
             if queue.send((Instant::now() + delay, piece.freeze())).await.is_err() || length == 0 {
@@ -254,7 +254,7 @@ async fn pass(
     let write = async {
         while let Some((due, piece)) = queued.recv().await {
             pause_until(due).await;
-            until(&mut weather, |w| way(w) != DirectionFault::Silent).await;
+            until(&mut weather, |w| way(w) != OneWayNetworkFault::Silent).await;
             if piece.is_empty() {
                 return to.shutdown().await;
             }

@@ -6,12 +6,12 @@ use anyhow::Context as _;
 
 /// A node's data folder that was moved to another path, to simulate a lost disk.
 #[derive(Debug)]
-pub struct WipedFolder {
+pub struct WipedDataFolder {
     folder: PathBuf,
     aside: PathBuf,
 }
 
-impl WipedFolder {
+impl WipedDataFolder {
     /// Moves a node's data folder to another path, so that the node's data seems lost.
     ///
     /// # Errors

@@ -28,7 +28,7 @@ pub struct DemoPaths {
     /// The library that injects disk and clock faults into the nodes of the global control plane.
     pub shim: Option<FaultShim>,
     /// The snapshot interval and log segment size for the stores of all control planes. If `None`, the programs use their defaults.
-    pub store: Option<StoreSizes>,
+    pub store: Option<StoreCompactionSettings>,
     /// Whether the frontend calls services by DNS name. If so, a transparent proxy redirects the frontend's connections to its sidecar, and
     /// the sidecar's Dataplane lists no outbounds.
     pub by_name: bool,
@@ -36,7 +36,7 @@ pub struct DemoPaths {
 
 /// The snapshot interval and the log segment size of a control plane's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoreSizes {
+pub struct StoreCompactionSettings {
     /// Number of changes between two snapshots.
     pub snapshot_every: u64,
     /// Size of one segment file of the Raft log, in bytes.
@@ -386,7 +386,7 @@ mod tests {
             })
         };
         assert_eq!(store(&places), [Value::Null, Value::Null]);
-        places.store = Some(StoreSizes {
+        places.store = Some(StoreCompactionSettings {
             snapshot_every: 200,
             segment_bytes: 65_536,
         });

@@ -17,7 +17,7 @@ pub struct ZoneSyncSample {
 
 /// A write with `?wait` whose response says that all zones have stored the write.
 #[derive(Clone, Debug)]
-pub struct AppliedClaim {
+pub struct ZonesAppliedWrite {
     /// The revision of the write.
     pub revision: u64,
     /// The ID of each zone's sync stream before the write, by zone name.
@@ -42,7 +42,7 @@ const KEEP: usize = 20;
 
 /// The result of checking many responses to writes with `?wait`. Each of these responses said that all zones had stored the write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AppliedClaimCounts {
+pub struct ZonesAppliedWriteCounts {
     /// Whether at least one zone was online and reported its progress. Otherwise there was nothing to check.
     pub online: bool,
     /// Number of responses that said that all zones had stored the write.
@@ -53,10 +53,10 @@ pub struct AppliedClaimCounts {
     pub wrong: Vec<String>,
 }
 
-impl AppliedClaimCounts {
+impl ZonesAppliedWriteCounts {
     /// Checks that every zone has really stored the write that `claim` describes, and records the result. Zones that have reconnected or
     /// disconnected since before the write are skipped.
-    pub fn look_into(&mut self, claim: &AppliedClaim) {
+    pub fn look_into(&mut self, claim: &ZonesAppliedWrite) {
         self.claims += 1;
         for (zone, seen) in &claim.after {
             let Some(stored) = seen.stored.filter(|_| claim.before.get(zone) == Some(&seen.stream)) else {
@@ -86,22 +86,22 @@ mod tests {
 
     use super::*;
 
-    fn claim(before: &str, stream: &str, stored: Option<u64>) -> AppliedClaim {
+    fn claim(before: &str, stream: &str, stored: Option<u64>) -> ZonesAppliedWrite {
         let seen = ZoneSyncSample {
             stream: stream.into(),
             stored,
         };
-        AppliedClaim {
+        ZonesAppliedWrite {
             revision: 7,
             before: BTreeMap::from([("east".to_owned(), before.to_owned())]),
             after: BTreeMap::from([("east".to_owned(), seen)]),
         }
     }
 
-    fn said(claims: &[AppliedClaim]) -> AppliedClaimCounts {
-        let mut said = AppliedClaimCounts {
+    fn said(claims: &[ZonesAppliedWrite]) -> ZonesAppliedWriteCounts {
+        let mut said = ZonesAppliedWriteCounts {
             online: true,
-            ..AppliedClaimCounts::default()
+            ..ZonesAppliedWriteCounts::default()
         };
         claims.iter().for_each(|claim| said.look_into(claim));
         said
@@ -123,7 +123,7 @@ mod tests {
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
         assert_eq!((vacuous.claims, vacuous.looks, vacuous.holds()), (2, 0, Some(false)));
         assert_eq!(said(&[]).holds(), Some(false), "zones are online, and not one claim");
-        assert_eq!(AppliedClaimCounts::default().holds(), None, "no zone is online");
+        assert_eq!(ZonesAppliedWriteCounts::default().holds(), None, "no zone is online");
     }
 
     #[test]

@@ -14,7 +14,7 @@ const ENOUGH: u64 = 3;
 
 /// Indexes of a control plane's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogIndexes {
+pub struct RaftCompactionIndexes {
     /// Name of the control plane.
     pub node: String,
     /// Index of the newest entry.
@@ -25,7 +25,7 @@ pub struct LogIndexes {
     pub purged: Option<u64>,
 }
 
-impl LogIndexes {
+impl RaftCompactionIndexes {
     /// Reads the indexes from the answer of `GET /cluster`. `None` if a field is missing.
     #[must_use]
     pub fn of(node: &str, cluster: &Value) -> Option<Self> {
@@ -40,13 +40,13 @@ impl LogIndexes {
 
 /// Returns the compaction errors, given that a snapshot is due after `every` entries. Returns `None` if no log was long enough to check.
 #[must_use]
-pub fn wrong(seen: &[LogIndexes], every: u64) -> Option<Vec<String>> {
-    let judged: Vec<&LogIndexes> = seen.iter().filter(|kept| kept.last >= every * ENOUGH).collect();
+pub fn wrong(seen: &[RaftCompactionIndexes], every: u64) -> Option<Vec<String>> {
+    let judged: Vec<&RaftCompactionIndexes> = seen.iter().filter(|kept| kept.last >= every * ENOUGH).collect();
     if judged.is_empty() {
         return None;
     }
     let mut found = Vec::new();
-    for LogIndexes { node, last, snapshot, .. } in &judged {
+    for RaftCompactionIndexes { node, last, snapshot, .. } in &judged {
         match snapshot {
             None => found.push(format!("{node} has {last} entries and never wrote its state")),
             Some(snapshot) if snapshot + every * SOON < *last => {
@@ -67,8 +67,8 @@ mod tests {
 
     use super::*;
 
-    fn kept(last: u64, snapshot: Option<u64>, purged: Option<u64>) -> LogIndexes {
-        LogIndexes {
+    fn kept(last: u64, snapshot: Option<u64>, purged: Option<u64>) -> RaftCompactionIndexes {
+        RaftCompactionIndexes {
             node: "a".into(),
             last,
             snapshot,
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn log_indexes_are_parsed_from_the_response() {
         let answer = json!({"lastLog": 9, "applied": 9, "snapshot": 5, "purged": null});
-        assert_eq!(LogIndexes::of("a", &answer), Some(kept(9, Some(5), None)));
-        assert_eq!(LogIndexes::of("a", &json!({"snapshot": 5})), None);
+        assert_eq!(RaftCompactionIndexes::of("a", &answer), Some(kept(9, Some(5), None)));
+        assert_eq!(RaftCompactionIndexes::of("a", &json!({"snapshot": 5})), None);
     }
 }

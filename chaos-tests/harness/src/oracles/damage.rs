@@ -3,11 +3,11 @@
 //! A node must rebuild damaged data if it can. If it has lost entries that it acknowledged, or cannot tell whether it has, it
 //! must refuse to start and name the damaged file. Starting anyway is an error, even if the other nodes prevent any harm. See
 //! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
-use crate::faults::damage::ExpectedDamageOutcome;
+use crate::faults::damage::ExpectedCorruptionOutcome;
 
 /// The outcome of starting a node on a damaged folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DamageOutcome {
+pub enum DataCorruptionOutcome {
     /// The node became ready.
     Started,
     /// The node exited cleanly, with this message.
@@ -31,19 +31,21 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
 ///
 /// # Errors
 /// If the outcome is not the expected one. The error describes the difference.
-pub fn judged(expected: ExpectedDamageOutcome, outcome: &DamageOutcome) -> Result<String, String> {
+pub fn judged(expected: ExpectedCorruptionOutcome, outcome: &DataCorruptionOutcome) -> Result<String, String> {
     match (expected, outcome) {
-        (ExpectedDamageOutcome::Repaired | ExpectedDamageOutcome::Either(_), DamageOutcome::Started) => Ok("it repaired it".to_owned()),
-        (ExpectedDamageOutcome::Refused(_) | ExpectedDamageOutcome::Either(_), DamageOutcome::Refused(words)) => {
+        (ExpectedCorruptionOutcome::Repaired | ExpectedCorruptionOutcome::Either(_), DataCorruptionOutcome::Started) => {
+            Ok("it repaired it".to_owned())
+        }
+        (ExpectedCorruptionOutcome::Refused(_) | ExpectedCorruptionOutcome::Either(_), DataCorruptionOutcome::Refused(words)) => {
             Ok(format!("it refuses to start: {words}"))
         }
-        (ExpectedDamageOutcome::Refused(_), DamageOutcome::Started) => {
+        (ExpectedCorruptionOutcome::Refused(_), DataCorruptionOutcome::Started) => {
             Err("it starts as if nothing were missing, and lacks what it had confirmed".to_owned())
         }
-        (ExpectedDamageOutcome::Repaired, DamageOutcome::Refused(words)) => {
+        (ExpectedCorruptionOutcome::Repaired, DataCorruptionOutcome::Refused(words)) => {
             Err(format!("it could have repaired it, and refuses to start: {words}"))
         }
-        (_, DamageOutcome::Neither(what)) => Err(what.clone()),
+        (_, DataCorruptionOutcome::Neither(what)) => Err(what.clone()),
     }
 }
 
@@ -51,27 +53,27 @@ pub fn judged(expected: ExpectedDamageOutcome, outcome: &DamageOutcome) -> Resul
 mod tests {
     use super::*;
 
-    const CUT: ExpectedDamageOutcome = ExpectedDamageOutcome::Refused("/log");
+    const CUT: ExpectedCorruptionOutcome = ExpectedCorruptionOutcome::Refused("/log");
 
     #[test]
     fn oracle_detects_a_node_that_starts_without_acknowledged_data() {
-        let refused = DamageOutcome::Refused("the log is not all of it".into());
+        let refused = DataCorruptionOutcome::Refused("the log is not all of it".into());
         assert!(judged(CUT, &refused).is_ok());
         assert!(
-            judged(CUT, &DamageOutcome::Started)
+            judged(CUT, &DataCorruptionOutcome::Started)
                 .unwrap_err()
                 .contains("lacks what it had confirmed")
         );
         assert!(
-            judged(ExpectedDamageOutcome::Repaired, &DamageOutcome::Started).is_ok()
-                && judged(ExpectedDamageOutcome::Repaired, &refused).is_err()
+            judged(ExpectedCorruptionOutcome::Repaired, &DataCorruptionOutcome::Started).is_ok()
+                && judged(ExpectedCorruptionOutcome::Repaired, &refused).is_err()
         );
         assert!(
-            judged(ExpectedDamageOutcome::Either("/log"), &DamageOutcome::Started).is_ok()
-                && judged(ExpectedDamageOutcome::Either("/log"), &refused).is_ok()
+            judged(ExpectedCorruptionOutcome::Either("/log"), &DataCorruptionOutcome::Started).is_ok()
+                && judged(ExpectedCorruptionOutcome::Either("/log"), &refused).is_ok()
         );
-        for expected in [CUT, ExpectedDamageOutcome::Repaired, ExpectedDamageOutcome::Either("/log")] {
-            assert!(judged(expected, &DamageOutcome::Neither("exit code 101".into())).is_err());
+        for expected in [CUT, ExpectedCorruptionOutcome::Repaired, ExpectedCorruptionOutcome::Either("/log")] {
+            assert!(judged(expected, &DataCorruptionOutcome::Neither("exit code 101".into())).is_err());
         }
     }
 

@@ -87,12 +87,12 @@ pub fn wrong(expected: ExpectedLeadership, seen: &PartitionObservation, slack: u
 /// Counts the attempts of a fault that must not cause a leader election. If the first attempt causes an election, the fault is repeated
 /// once. A busy machine can cause such an election by starving the leader of CPU time, but rarely twice in a row.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct FaultAttempts {
+pub struct FaultInjectionAttempts {
     done: u32,
     repeat: bool,
 }
 
-impl FaultAttempts {
+impl FaultInjectionAttempts {
     /// Whether the caller must inject the fault, for the first time or again.
     #[must_use]
     pub fn due(&self) -> bool {
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn only_a_needless_election_is_retried_once() {
         let counted = |found: &[Option<LeadershipViolation>]| {
-            let (mut tries, mut counted) = (FaultAttempts::default(), Vec::new());
+            let (mut tries, mut counted) = (FaultInjectionAttempts::default(), Vec::new());
             for one in found {
                 if tries.due() {
                     counted.push(tries.counts(one.as_ref()));

@@ -60,7 +60,7 @@ pub struct ChangeLogPage {
 
 /// Everything that one follower (an API client that polls the change log) received.
 #[derive(Clone, Debug, Default)]
-pub struct FollowerRecord {
+pub struct ChangeLogFollowerRecord {
     /// The node whose change log the client polled.
     pub node: String,
     /// The revision at which the client began to poll the change log.
@@ -81,7 +81,7 @@ pub struct FollowerRecord {
 /// A range of revisions `(from, to)`, which excludes `from` and includes `to`.
 type Span = (u64, u64);
 
-impl FollowerRecord {
+impl ChangeLogFollowerRecord {
     /// Creates an empty record for a client that polls the change log of `node`.
     #[must_use]
     pub fn of(node: String) -> Self {
@@ -173,7 +173,7 @@ pub struct ChangeLogExceptions {
 
 /// Compares the change logs that the polling clients received with each other, and with the acknowledged writes. Returns the errors.
 #[must_use]
-pub fn wrong(stories: &[FollowerRecord], acknowledged: &[AcknowledgedWrite], excused: &ChangeLogExceptions) -> Vec<String> {
+pub fn wrong(stories: &[ChangeLogFollowerRecord], acknowledged: &[AcknowledgedWrite], excused: &ChangeLogExceptions) -> Vec<String> {
     let mut found = Vec::new();
     let newest = acknowledged.iter().map(|write| write.revision).max();
     for story in stories {
@@ -182,7 +182,7 @@ pub fn wrong(stories: &[FollowerRecord], acknowledged: &[AcknowledgedWrite], exc
         end(story, newest, excused, &mut found);
     }
     histories(stories, &mut found);
-    let spans: Vec<Vec<Span>> = stories.iter().map(FollowerRecord::spans).collect();
+    let spans: Vec<Vec<Span>> = stories.iter().map(ChangeLogFollowerRecord::spans).collect();
     let known = same(stories, &spans, &mut found);
     for (story, spans) in stories.iter().zip(&spans) {
         lacking(story, spans, &known, acknowledged, excused, &mut found);
@@ -193,7 +193,7 @@ pub fn wrong(stories: &[FollowerRecord], acknowledged: &[AcknowledgedWrite], exc
 
 /// Checks that every acknowledged write appears in the change log that one polling client received.
 fn lacking(
-    story: &FollowerRecord,
+    story: &ChangeLogFollowerRecord,
     spans: &[Span],
     known: &BTreeMap<u64, &ChangeLogEntry>,
     acknowledged: &[AcknowledgedWrite],
@@ -220,7 +220,7 @@ fn lacking(
 }
 
 /// Checks that a polling client read the change log to its end, including the newest acknowledged write.
-fn end(story: &FollowerRecord, newest: Option<u64>, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
+fn end(story: &ChangeLogFollowerRecord, newest: Option<u64>, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
     let (node, reached) = (&story.node, story.reached());
     if excused.away.contains(node) {
         return;
@@ -238,7 +238,7 @@ impl ChangeLogEntry {
     }
 }
 
-fn order(story: &FollowerRecord, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
+fn order(story: &ChangeLogFollowerRecord, excused: &ChangeLogExceptions, found: &mut Vec<String>) {
     let node = &story.node;
     let mut at = story.begun;
     for batch in &story.batches {
@@ -271,7 +271,7 @@ fn order(story: &FollowerRecord, excused: &ChangeLogExceptions, found: &mut Vec<
     }
 }
 
-fn histories(stories: &[FollowerRecord], found: &mut Vec<String>) {
+fn histories(stories: &[ChangeLogFollowerRecord], found: &mut Vec<String>) {
     let batches = stories.iter().flat_map(|story| &story.batches);
     let ids: BTreeSet<&str> = batches.map(|batch| batch.history.as_str()).filter(|id| !id.is_empty()).collect();
     if ids.len() > 1 {
@@ -280,7 +280,7 @@ fn histories(stories: &[FollowerRecord], found: &mut Vec<String>) {
 }
 
 /// Checks that all nodes that reported a revision reported the same changes for it.
-fn same<'a>(stories: &'a [FollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a ChangeLogEntry> {
+fn same<'a>(stories: &'a [ChangeLogFollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a ChangeLogEntry> {
     let mut known: BTreeMap<u64, (&str, &ChangeLogEntry)> = BTreeMap::new();
     for story in stories {
         for entry in story.batches.iter().flat_map(|batch| &batch.entries) {
@@ -328,16 +328,16 @@ mod tests {
     }
 
     /// Builds the record of a polling client that received `batches` and reached the newest revision.
-    fn story(node: &str, batches: Vec<ChangeLogPage>) -> FollowerRecord {
-        FollowerRecord {
+    fn story(node: &str, batches: Vec<ChangeLogPage>) -> ChangeLogFollowerRecord {
+        ChangeLogFollowerRecord {
             begun: batches.first().map(|batch| batch.from),
             batches,
             ended: true,
-            ..FollowerRecord::of(node.into())
+            ..ChangeLogFollowerRecord::of(node.into())
         }
     }
 
-    fn good(node: &str) -> FollowerRecord {
+    fn good(node: &str) -> ChangeLogFollowerRecord {
         story(
             node,
             vec![batch(3, 6, &[(4, "a"), (6, "b")]), batch(6, 6, &[]), batch(6, 9, &[(8, "a")])],
@@ -352,7 +352,7 @@ mod tests {
     }
 
     /// Checks the record `other` together with a second, correct record of a polling client, and returns the errors.
-    fn beside(other: FollowerRecord) -> Vec<String> {
+    fn beside(other: ChangeLogFollowerRecord) -> Vec<String> {
         wrong(&[good("one"), other], &acknowledged(), &ChangeLogExceptions::default())
     }
 
@@ -392,7 +392,7 @@ mod tests {
         };
         assert_eq!(wrong(&[good("one"), anew], &acknowledged(), &may), Vec::<String>::new());
 
-        let cut = FollowerRecord {
+        let cut = ChangeLogFollowerRecord {
             ended: false,
             ..story("two", vec![batch(3, 6, &[(4, "a"), (6, "b")])])
         };
@@ -466,7 +466,7 @@ mod tests {
             after: after.map(|n| json!(n)),
         };
         let told = |values: Vec<ChangeLogDiff>, end: Option<u64>| {
-            let mut story = FollowerRecord::of("one".into());
+            let mut story = ChangeLogFollowerRecord::of("one".into());
             for (changed, from) in values.into_iter().zip(3..) {
                 story.add_batch(ChangeLogPage {
                     values: vec![changed],

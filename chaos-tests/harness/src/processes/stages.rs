@@ -16,7 +16,7 @@ const KEEP: usize = 16 * 1024;
 
 /// One entry of `GET /stages`. It records when a revision reached a stage of its propagation, such as `committed` or `acked`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct StageTimestamp {
+pub struct PropagationTimestamp {
     /// The sequence number of this entry in the process that recorded it. It increases by one with each entry.
     pub seq: u64,
     /// The revision of the global control plane's store that reached the stage.
@@ -34,18 +34,18 @@ pub struct StageTimestamp {
 #[derive(Debug, Deserialize)]
 struct Page {
     oldest: u64,
-    entries: Vec<StageTimestamp>,
+    entries: Vec<PropagationTimestamp>,
 }
 
 /// Reads `GET /stages` of one process, which reports when each revision reached each stage of its propagation.
 #[derive(Debug)]
-pub struct StageLogReader {
+pub struct PropagationLogReader {
     api: TestHttpClient,
     last: Option<u64>,
-    seen: Vec<StageTimestamp>,
+    seen: Vec<PropagationTimestamp>,
 }
 
-impl StageLogReader {
+impl PropagationLogReader {
     /// Makes a reader from a client of a diagnostics port.
     #[must_use]
     pub fn new(api: TestHttpClient) -> Self {
@@ -67,7 +67,7 @@ impl StageLogReader {
     }
 
     /// Returns the earliest `/stages` entry for which `wanted` returns true, and waits for such an entry if necessary. Entries from before
-    /// the last [`StageLogReader::skip`] are ignored.
+    /// the last [`PropagationLogReader::skip`] are ignored.
     ///
     /// # Errors
     /// If the deadline passes, the process has dropped unread entries, or the port does not answer.
@@ -75,8 +75,8 @@ impl StageLogReader {
         &mut self,
         what: &str,
         deadline: Duration,
-        wanted: impl Fn(&StageTimestamp) -> bool,
-    ) -> anyhow::Result<StageTimestamp> {
+        wanted: impl Fn(&PropagationTimestamp) -> bool,
+    ) -> anyhow::Result<PropagationTimestamp> {
         let (entry, _) = wait_until(what, deadline, POLL, async || {
             if !self.seen.iter().any(&wanted) {
                 self.fetch().await?;
@@ -136,7 +136,7 @@ mod tests {
     use crate::client::HttpTarget;
 
     fn page(oldest: u64, seqs: &[u64]) -> Page {
-        let entry = |seq: &u64| StageTimestamp {
+        let entry = |seq: &u64| PropagationTimestamp {
             seq: *seq,
             revision: 9,
             stage: "acked".into(),
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn stage_entries_are_deduplicated_and_a_gap_is_an_error() {
-        let mut stages = StageLogReader::new(TestHttpClient::new(HttpTarget::Unix("/nowhere".into())));
+        let mut stages = PropagationLogReader::new(TestHttpClient::new(HttpTarget::Unix("/nowhere".into())));
         stages.take(page(1, &[1, 2, 3])).unwrap();
         stages.take(page(1, &[3, 4])).unwrap();
         assert_eq!(stages.seen.iter().map(|e| e.seq).collect::<Vec<_>>(), [1, 2, 3, 4]);

@@ -15,7 +15,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::{TestHttpClient, TimedResponse};
-use crate::oracles::streams::{self, AcknowledgedWrite, ChangeLogDiff, ChangeLogEntry, ChangeLogExceptions, ChangeLogPage, FollowerRecord};
+use crate::oracles::streams::{
+    self, AcknowledgedWrite, ChangeLogDiff, ChangeLogEntry, ChangeLogExceptions, ChangeLogFollowerRecord, ChangeLogPage,
+};
 use crate::processes::wait::{POLL, PollOutcome, RateSchedule, pause_until, wait_through};
 
 /// Pause between two requests.
@@ -39,19 +41,19 @@ pub struct ChangeLogFollowers {
     /// The revision that the polling clients must reach before they stop. `None` until the scenario stops them.
     stop: watch::Sender<Option<u64>>,
     tasks: JoinSet<()>,
-    stories: Vec<Arc<Mutex<FollowerRecord>>>,
+    stories: Vec<Arc<Mutex<ChangeLogFollowerRecord>>>,
 }
 
 /// The changes that the polling clients received from the change logs of all nodes.
 #[derive(Debug)]
-pub struct FollowedHistory {
+pub struct PolledChangeLogs {
     /// The responses that each polling client received. There is one client for each node.
-    pub stories: Vec<FollowerRecord>,
+    pub stories: Vec<ChangeLogFollowerRecord>,
     /// The error message of each polling task that ended early, for example with a panic.
     died: Vec<String>,
 }
 
-impl FollowedHistory {
+impl PolledChangeLogs {
     /// Checks the changes that the polling clients received against each other and against the `acknowledged` writes. Returns the errors.
     #[must_use]
     pub fn wrong(&self, acknowledged: &[AcknowledgedWrite], excused: &ChangeLogExceptions) -> Vec<String> {
@@ -63,7 +65,7 @@ impl FollowedHistory {
 struct Follower {
     api: TestHttpClient,
     mesh: String,
-    story: Arc<Mutex<FollowerRecord>>,
+    story: Arc<Mutex<ChangeLogFollowerRecord>>,
     at: Option<u64>,
     anew: bool,
 }
@@ -78,7 +80,7 @@ impl ChangeLogFollowers {
         let (stop, mut tasks) = (watch::Sender::new(None), JoinSet::new());
         let mut stories = Vec::new();
         for api in nodes {
-            let story = Arc::new(Mutex::new(FollowerRecord::of(api.target().to_string())));
+            let story = Arc::new(Mutex::new(ChangeLogFollowerRecord::of(api.target().to_string())));
             stories.push(story.clone());
             let mut follower = Follower {
                 api: api.fork().with_deadline(ATTEMPT),
@@ -104,14 +106,14 @@ impl ChangeLogFollowers {
 
     /// Waits until each polling client has reached its node's newest revision, which must be at least `upto`. Returns what the clients
     /// received. Call it only after all writes have ended.
-    pub async fn stop(mut self, upto: u64) -> FollowedHistory {
+    pub async fn stop(mut self, upto: u64) -> PolledChangeLogs {
         self.stop.send_replace(Some(upto));
         let mut died = Vec::new();
         while let Some(ended) = self.tasks.join_next().await {
             died.extend(ended.err().map(|why| why.to_string()));
         }
         let stories = self.stories.iter().map(|story| std::mem::take(&mut *story.lock()));
-        FollowedHistory {
+        PolledChangeLogs {
             stories: stories.collect(),
             died,
         }

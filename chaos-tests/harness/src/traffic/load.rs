@@ -47,7 +47,7 @@ impl fmt::Debug for LoadPlan {
 
 /// The statistics of one second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PerSecondStats {
+pub struct PerSecondLoadStats {
     /// Correct answers to requests that were due in this second.
     pub ok: u64,
     /// Failures of requests that were due in this second.
@@ -79,7 +79,7 @@ pub struct LoadStats {
     /// Latencies of the correct responses, measured from the time at which each request was scheduled to be sent.
     pub times: DurationHistogram,
     /// The statistics for each second of the load, starting with its first second.
-    pub seconds: Vec<PerSecondStats>,
+    pub seconds: Vec<PerSecondLoadStats>,
     /// The first failures.
     pub failures: Vec<RequestFailure>,
     /// Number of opened connections.
@@ -117,7 +117,7 @@ impl LoadStats {
         let at = due.saturating_duration_since(start);
         let second = usize::try_from(at.as_secs()).unwrap_or(usize::MAX);
         while self.seconds.len() <= second {
-            self.seconds.push(PerSecondStats::default());
+            self.seconds.push(PerSecondLoadStats::default());
         }
         let series = &mut self.seconds[second];
         match judged {

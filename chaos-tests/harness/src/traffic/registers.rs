@@ -2,7 +2,7 @@
 //! [`crate::oracles::registers`], and the clients' failure counts and latencies.
 //!
 //! Each key has one writer, which sends a value only after the previous one was acknowledged. If an attempt gets no response, the writer
-//! retries it at the next node with the same request id ([`WriteRetry::SameId`]), or abandons the key ([`WriteRetry::Never`]). A register is a
+//! retries it at the next node with the same request id ([`WriteRetryPolicy::SameId`]), or abandons the key ([`WriteRetryPolicy::Never`]). A register is a
 //! MeshTrafficPermission that selects no proxy, so it is synced to the zones but has no effect there.
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const KEEP_REFUSALS: usize = 20;
 
 /// The behaviour of a writer when the outcome of a write is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteRetry {
+pub enum WriteRetryPolicy {
     /// The writer sends the same write again, with the same request id, until it is acknowledged.
     SameId,
     /// The writer abandons the key and continues with a new one.
@@ -50,7 +50,7 @@ pub struct RegisterLoadPlan {
     /// Operations per second of each writer and reader.
     pub rate: u32,
     /// Whether a writer retries a write attempt that got no response, or abandons the key.
-    pub retry: WriteRetry,
+    pub retry: WriteRetryPolicy,
 }
 
 /// Statistics of the clients that are not part of the history: failures and latencies.
@@ -217,7 +217,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
                 }
                 Ok(_) | Err(_) => shared.costs.lock().failed_attempts += 1,
             }
-            if shared.plan.retry == WriteRetry::Never || (stop.is_cancelled() && began.elapsed() > SETTLE) {
+            if shared.plan.retry == WriteRetryPolicy::Never || (stop.is_cancelled() && began.elapsed() > SETTLE) {
                 break false;
             }
             pause_until(last_began + POLL).await;
@@ -391,7 +391,7 @@ mod tests {
         }
     }
 
-    async fn judged(store: Store, retry: WriteRetry) -> (RegisterHistory, RegisterClientStats) {
+    async fn judged(store: Store, retry: WriteRetryPolicy) -> (RegisterHistory, RegisterClientStats) {
         let router = Router::new()
             .route("/meshes/default/meshtrafficpermissions/{name}", get(read_one).put(write_one))
             .with_state(Arc::new(store));
@@ -424,7 +424,7 @@ mod tests {
 
     #[tokio::test]
     async fn correct_store_has_no_violations() {
-        let (history, costs) = judged(Store::default(), WriteRetry::SameId).await;
+        let (history, costs) = judged(Store::default(), WriteRetryPolicy::SameId).await;
         assert!(history.violations().is_empty(), "{}", history.violations()[0]);
         assert_eq!(
             (costs.failed_attempts, costs.failed_reads, costs.refusals.len()),
@@ -440,11 +440,11 @@ mod tests {
             fail: 10,
             ..Store::default()
         };
-        let (history, costs) = judged(fails(), WriteRetry::SameId).await;
+        let (history, costs) = judged(fails(), WriteRetryPolicy::SameId).await;
         assert!(history.violations().is_empty() && costs.failed_attempts > 0);
         assert_eq!((history.acknowledged(), history.newest().len()), (history.writes.len(), 2));
         assert!(history.writes.iter().any(|w| w.attempts > 1));
-        let (history, _) = judged(fails(), WriteRetry::Never).await;
+        let (history, _) = judged(fails(), WriteRetryPolicy::Never).await;
         assert!(history.violations().is_empty());
         assert!(history.acknowledged() < history.writes.len() && history.newest().len() > 2);
     }
@@ -456,7 +456,7 @@ mod tests {
                 lose: 20,
                 ..Store::default()
             },
-            WriteRetry::SameId,
+            WriteRetryPolicy::SameId,
         )
         .await;
         let lost = |v: &crate::oracles::registers::LinearizabilityViolation| matches!(v.wrong, ReadAnomaly::Missing { .. });
@@ -466,7 +466,7 @@ mod tests {
                 lie: 9,
                 ..Store::default()
             },
-            WriteRetry::SameId,
+            WriteRetryPolicy::SameId,
         )
         .await;
         assert!(!history.violations().is_empty());

@@ -25,7 +25,7 @@ const AFTERWARDS: u32 = 10;
 
 /// Whether a response follows the policy from before the measured change, or the policy from after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PolicyVersionSeen {
+pub enum ObservedPolicyVersion {
     /// The response follows the policy from before the change.
     Old,
     /// The response follows the policy from after the change.
@@ -81,7 +81,7 @@ impl PolicySwitchProbe {
         template: &RequestTemplate,
         changed: Instant,
         deadline: Duration,
-        side: impl Fn(&TimedResponse) -> PolicyVersionSeen,
+        side: impl Fn(&TimedResponse) -> ObservedPolicyVersion,
     ) -> anyhow::Result<PolicySwitchOutcome> {
         let overlap = if self.mode == ConnectionMode::KeptAlive { 1 } else { OVERLAP };
         let mut pace = RateSchedule::every(PERIOD);
@@ -117,7 +117,7 @@ impl PolicySwitchProbe {
     fn settle(
         &mut self,
         (answer, conn): (Result<TimedResponse, Error>, Option<crate::client::TestHttpConnection>),
-        side: &impl Fn(&TimedResponse) -> PolicyVersionSeen,
+        side: &impl Fn(&TimedResponse) -> ObservedPolicyVersion,
         changed: Instant,
         first_new: &mut Option<Instant>,
         seen: &mut PolicySwitchOutcome,
@@ -129,13 +129,13 @@ impl PolicySwitchProbe {
         };
         seen.requests.push(answer.took());
         match side(&answer) {
-            PolicyVersionSeen::New => {
+            ObservedPolicyVersion::New => {
                 let first = first_new.get_or_insert(answer.received);
                 *first = (*first).min(answer.received);
                 seen.first_new = first.saturating_duration_since(changed);
             }
-            PolicyVersionSeen::Old => seen.old_after_new += u64::from(first_new.is_some_and(|first| answer.asked > first)),
-            PolicyVersionSeen::Wrong(why) => seen.wrong.push(why),
+            ObservedPolicyVersion::Old => seen.old_after_new += u64::from(first_new.is_some_and(|first| answer.asked > first)),
+            ObservedPolicyVersion::Wrong(why) => seen.wrong.push(why),
         }
     }
 }
@@ -148,12 +148,13 @@ mod tests {
     use crate::client::HttpTarget;
     use crate::echo::{EchoConfig, EchoWorkload};
 
-    /// Returns `PolicyVersionSeen::New` from the tenth response on, except that the eleventh is a failure and the thirteenth is `PolicyVersionSeen::Old`.
-    fn turns_at_ten(count: &AtomicUsize) -> PolicyVersionSeen {
+    /// Returns `ObservedPolicyVersion::New` from the tenth response on, except that the eleventh is a failure and the thirteenth is
+    /// `ObservedPolicyVersion::Old`.
+    fn turns_at_ten(count: &AtomicUsize) -> ObservedPolicyVersion {
         match count.fetch_add(1, Ordering::Relaxed) + 1 {
-            1..=9 | 13 => PolicyVersionSeen::Old,
-            11 => PolicyVersionSeen::Wrong("odd".into()),
-            _ => PolicyVersionSeen::New,
+            1..=9 | 13 => ObservedPolicyVersion::Old,
+            11 => ObservedPolicyVersion::Wrong("odd".into()),
+            _ => ObservedPolicyVersion::New,
         }
     }
 
@@ -172,7 +173,7 @@ mod tests {
         assert_eq!((probe.connections(), workload.connections()), (1, 1));
         // A second change must reuse the same connection.
         probe
-            .watch(&template, Instant::now(), Duration::from_secs(30), |_| PolicyVersionSeen::New)
+            .watch(&template, Instant::now(), Duration::from_secs(30), |_| ObservedPolicyVersion::New)
             .await
             .unwrap();
         assert_eq!(workload.connections(), 1);
@@ -184,7 +185,7 @@ mod tests {
         let template = RequestTemplate::patient(HttpTarget::Tcp(workload.address()));
         let mut probe = PolicySwitchProbe::new(ConnectionMode::NewConnection);
         let seen = probe
-            .watch(&template, Instant::now(), Duration::from_secs(30), |_| PolicyVersionSeen::New)
+            .watch(&template, Instant::now(), Duration::from_secs(30), |_| ObservedPolicyVersion::New)
             .await
             .unwrap();
         assert_eq!(workload.connections(), seen.requests.len());
@@ -196,7 +197,7 @@ mod tests {
         let workload = EchoWorkload::start(EchoConfig::local("a", "west")).await.unwrap();
         let template = RequestTemplate::patient(HttpTarget::Tcp(workload.address()));
         let error = PolicySwitchProbe::new(ConnectionMode::KeptAlive)
-            .watch(&template, Instant::now(), Duration::from_millis(50), |_| PolicyVersionSeen::Old)
+            .watch(&template, Instant::now(), Duration::from_millis(50), |_| ObservedPolicyVersion::Old)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("no answer under the new rule"), "{error}");

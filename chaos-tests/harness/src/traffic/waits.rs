@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::client::{TestHttpClient, TimedResponse};
 use crate::oracles;
-use crate::oracles::applied::{self, AppliedClaim, AppliedClaimCounts, ZoneSyncSample};
+use crate::oracles::applied::{self, ZoneSyncSample, ZonesAppliedWrite, ZonesAppliedWriteCounts};
 use crate::processes::wait::RateSchedule;
 use crate::report::ScenarioReport;
 use crate::traffic::registers;
@@ -30,25 +30,25 @@ const NAME: &str = "waiting";
 
 /// The results of the writes with `?wait` so far.
 #[derive(Debug, Default)]
-pub struct WaitResults {
+pub struct ZoneWaitWriteResults {
     /// The results of checking the responses that said that all zones had stored the write.
-    said: AppliedClaimCounts,
+    said: ZonesAppliedWriteCounts,
     /// Number of writes for which the response did not confirm that every zone has stored the write.
     without: u64,
 }
 
 /// A background task that repeatedly sends writes with `?wait`. Dropping this value stops it.
 #[derive(Debug)]
-pub struct WaitingWriter {
-    seen: Arc<Mutex<WaitResults>>,
+pub struct ZoneWaitWriter {
+    seen: Arc<Mutex<ZoneWaitWriteResults>>,
     task: JoinSet<()>,
 }
 
-impl WaitingWriter {
+impl ZoneWaitWriter {
     /// Starts writing, at each node in turn.
     #[must_use]
     pub fn start(nodes: &[TestHttpClient], mesh: &str) -> Self {
-        let (seen, mut task) = (Arc::<Mutex<WaitResults>>::default(), JoinSet::new());
+        let (seen, mut task) = (Arc::<Mutex<ZoneWaitWriteResults>>::default(), JoinSet::new());
         let (nodes, mesh, to) = (nodes.to_vec(), mesh.to_owned(), seen.clone());
         task.spawn(async move {
             let (mut pace, mut turn) = (RateSchedule::every(PERIOD), 0_u64);
@@ -71,13 +71,13 @@ impl WaitingWriter {
     }
 
     /// Stops and returns the results.
-    pub async fn stop(mut self) -> WaitResults {
+    pub async fn stop(mut self) -> ZoneWaitWriteResults {
         self.task.shutdown().await;
         std::mem::take(&mut *self.seen.lock())
     }
 }
 
-impl WaitResults {
+impl ZoneWaitWriteResults {
     /// Adds a verdict to `report`: whether the zones had really stored each `?wait` write whose response said so.
     pub fn judge(&self, report: &mut ScenarioReport, during: &str) {
         let Self { said, without } = self;
@@ -108,7 +108,12 @@ pub fn path(mesh: &str) -> String {
     registers::path(mesh, NAME)
 }
 
-async fn once(api: &TestHttpClient, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> anyhow::Result<Option<AppliedClaim>> {
+async fn once(
+    api: &TestHttpClient,
+    mesh: &str,
+    turn: u64,
+    seen: &Mutex<ZoneWaitWriteResults>,
+) -> anyhow::Result<Option<ZonesAppliedWrite>> {
     let streams = async || -> anyhow::Result<BTreeMap<String, String>> {
         let open = zone_streams::streams(api).await?;
         Ok(open.into_iter().map(|(zone, stream)| (zone, stream.id)).collect())
@@ -132,7 +137,7 @@ async fn once(api: &TestHttpClient, mesh: &str, turn: u64, seen: &Mutex<WaitResu
         let stored = stored.get(&zone).copied();
         (zone, ZoneSyncSample { stream, stored })
     });
-    Ok(Some(AppliedClaim {
+    Ok(Some(ZonesAppliedWrite {
         revision,
         before,
         after: after.collect(),

@@ -5,14 +5,14 @@ use super::polling::{CommandFailure, wait};
 
 /// The results of the calls so far.
 #[derive(Debug)]
-pub struct CallTally {
+pub struct PodCallCounts {
     pub succeeded: usize,
     /// The time, the caller, the URL and the error message of each failed call.
     pub failures: Vec<String>,
     has_ended: bool,
 }
 
-impl CallTally {
+impl PodCallCounts {
     fn total(&self) -> usize {
         self.succeeded + self.failures.len()
     }
@@ -56,7 +56,7 @@ impl PodCallLoop<'_> {
     }
 
     /// Waits for 20 more calls, so that the calls outlast what the test did before. Then it stops the loop, and returns all results.
-    pub async fn stop(self) -> CallTally {
+    pub async fn stop(self) -> PodCallCounts {
         let before = self.wait_for("the results of the calls", |_| true).await.total();
         self.at_least(before + 20).await;
         self.namespace.exec(&self.pod, &format!(": >{}.stop", self.file)).run().await;
@@ -65,7 +65,7 @@ impl PodCallLoop<'_> {
 
     /// Stops the loop as [`Self::stop`] does, and asserts that no call has failed.
     pub async fn assert_none_failed(self) {
-        let CallTally { succeeded, failures, .. } = self.stop().await;
+        let PodCallCounts { succeeded, failures, .. } = self.stop().await;
         assert!(
             failures.is_empty(),
             "{} calls failed, {succeeded} succeeded: {failures:#?}",
@@ -73,12 +73,12 @@ impl PodCallLoop<'_> {
         );
     }
 
-    async fn wait_for(&self, what: &str, accept: impl Fn(&CallTally) -> bool) -> CallTally {
+    async fn wait_for(&self, what: &str, accept: impl Fn(&PodCallCounts) -> bool) -> PodCallCounts {
         let read = self.namespace.exec(&self.pod, &format!("cat {}", self.file));
         let check = async || {
             let results = read.output().await?.stdout;
             let failures = results.lines().filter(|line| !["ok", "end"].contains(line));
-            let tally = CallTally {
+            let tally = PodCallCounts {
                 succeeded: results.lines().filter(|line| *line == "ok").count(),
                 failures: failures.map(str::to_owned).collect(),
                 has_ended: results.ends_with("end\n"),

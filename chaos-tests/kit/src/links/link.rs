@@ -6,20 +6,20 @@ use tokio::time::{Duration, Instant};
 
 /// The settings of a link between two hosts. They apply to each direction separately. The default has no delay, no loss and no rate limit.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct LinkProfile {
+pub struct NetworkLinkProfile {
     round_trip: Duration,
     loss: f64,
     megabits: Option<u32>,
     queue: Duration,
 }
 
-impl Default for LinkProfile {
+impl Default for NetworkLinkProfile {
     fn default() -> Self {
         Self::new(Duration::ZERO)
     }
 }
 
-impl LinkProfile {
+impl NetworkLinkProfile {
     /// Describes a link that delays each packet by half of `round_trip`. Tokio's timers add about a millisecond in each direction.
     pub fn new(round_trip: Duration) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl LinkProfile {
         Self { loss, ..self }
     }
 
-    /// Limits the rate, in Mbit/s. Packets that come faster wait in the link's [queue](LinkProfile::queue).
+    /// Limits the rate, in Mbit/s. Packets that come faster wait in the link's [queue](NetworkLinkProfile::queue).
     pub fn megabits(self, megabits: u32) -> Self {
         assert!(megabits > 0, "a rate is at least 1 Mbit/s; cut the link to stop all packets");
         let megabits = Some(megabits);
@@ -52,7 +52,7 @@ impl LinkProfile {
 
 /// The state of one direction of a link.
 pub(super) struct Path {
-    pub(super) link: LinkProfile,
+    pub(super) link: NetworkLinkProfile,
     pub(super) is_cut: bool,
     /// The time at which the queue becomes empty.
     busy_until: Option<Instant>,
@@ -62,7 +62,7 @@ pub(super) struct Path {
 impl Path {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            link: LinkProfile::default(),
+            link: NetworkLinkProfile::default(),
             is_cut: false,
             busy_until: None,
             random: StdRng::seed_from_u64(seed),
@@ -90,13 +90,13 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn path(seed: u64, link: LinkProfile) -> Path {
+    fn path(seed: u64, link: NetworkLinkProfile) -> Path {
         Path { link, ..Path::new(seed) }
     }
 
     #[test]
     fn without_a_rate_every_packet_takes_half_the_round_trip() {
-        let (mut path, now) = (path(1, LinkProfile::new(80 * MS)), Instant::now());
+        let (mut path, now) = (path(1, NetworkLinkProfile::new(80 * MS)), Instant::now());
         for _ in 0..1000 {
             assert_eq!(path.admit(now, 8000), Some(now + 40 * MS));
         }
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn packets_wait_for_the_rate_and_a_full_queue_drops_them() {
         // 1,000 bytes take 1 ms at 8 Mbit/s.
-        let (mut path, now) = (path(1, LinkProfile::new(20 * MS).megabits(8).queue(2 * MS)), Instant::now());
+        let (mut path, now) = (path(1, NetworkLinkProfile::new(20 * MS).megabits(8).queue(2 * MS)), Instant::now());
         let mut arrival = |sent: u32| path.admit(now + sent * MS, 1000).map(|at| (at - now).as_micros());
         assert_eq!([0; 5].map(&mut arrival), [Some(11_000), Some(12_000), Some(13_000), None, None]);
         assert_eq!([1; 2].map(&mut arrival), [Some(14_000), None], "dropped packets take no room");
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn seed_decides_which_packets_are_lost() {
         let lost = |seed| {
-            let (mut path, now) = (path(seed, LinkProfile::default().loss(0.02)), Instant::now());
+            let (mut path, now) = (path(seed, NetworkLinkProfile::default().loss(0.02)), Instant::now());
             (0..10_000).filter(|_| path.admit(now, 100).is_none()).collect::<Vec<_>>()
         };
         assert_eq!(lost(1), lost(1));

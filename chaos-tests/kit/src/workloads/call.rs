@@ -7,13 +7,13 @@ use crate::patience;
 
 /// The size of a request or response body, and the pauses between its chunks. All bytes of the body are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BodyShape {
+pub struct HttpBodyProfile {
     pub(super) chunks: usize,
     pub(super) chunk_size: usize,
     pub(super) pause: Duration,
 }
 
-impl BodyShape {
+impl HttpBodyProfile {
     /// Describes a body of `size` bytes that is sent at once. In gRPC it is one message.
     pub fn bytes(size: usize) -> Self {
         Self::chunks(1, size, Duration::ZERO)
@@ -35,8 +35,8 @@ pub struct CallSpec {
     pub(super) method: Method,
     pub(super) path: Option<String>,
     pub(super) headers: HeaderMap,
-    pub(super) upload: BodyShape,
-    pub(super) download: BodyShape,
+    pub(super) upload: HttpBodyProfile,
+    pub(super) download: HttpBodyProfile,
     pub(super) deadline: Duration,
     pub(super) is_stalled: bool,
 }
@@ -47,8 +47,8 @@ impl Default for CallSpec {
             method: Method::GET,
             path: None,
             headers: HeaderMap::new(),
-            upload: BodyShape::bytes(0),
-            download: BodyShape::bytes(16),
+            upload: HttpBodyProfile::bytes(0),
+            download: HttpBodyProfile::bytes(16),
             deadline: patience::deadline(),
             is_stalled: false,
         }
@@ -57,7 +57,7 @@ impl Default for CallSpec {
 
 impl CallSpec {
     /// Describes a call that sends a body. In HTTP, the call is a POST.
-    pub fn post(upload: BodyShape) -> Self {
+    pub fn post(upload: HttpBodyProfile) -> Self {
         Self {
             method: Method::POST,
             upload,
@@ -66,7 +66,7 @@ impl CallSpec {
     }
 
     /// Asks the server to answer with this body.
-    pub fn download(self, download: BodyShape) -> Self {
+    pub fn download(self, download: HttpBodyProfile) -> Self {
         Self { download, ..self }
     }
 

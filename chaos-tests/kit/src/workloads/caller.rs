@@ -68,7 +68,7 @@ impl WorkloadClient {
 
     /// Starts a call now and then once per `period`, even while earlier calls are still waiting. If the machine stalls, the
     /// missed calls are skipped.
-    pub fn call_steadily(&self, call: CallSpec, period: Duration) -> SteadyCalls {
+    pub fn call_steadily(&self, call: CallSpec, period: Duration) -> PeriodicCallsHandle {
         self.check(&call);
         assert!(!period.is_zero(), "steady calls need a period");
         let (stop, mut stopped) = oneshot::channel::<()>();
@@ -89,7 +89,7 @@ impl WorkloadClient {
             outcomes
         });
         let task = AbortOnDropHandle::new(task);
-        SteadyCalls { stop, task }
+        PeriodicCallsHandle { stop, task }
     }
 
     /// Returns the results of all calls that have ended, in the order in which they ended.
@@ -174,15 +174,15 @@ impl WorkloadClient {
     }
 }
 
-/// A handle to periodic calls that run in the background. Dropping it cancels the calls in progress, whereas [`SteadyCalls::stop`] waits
+/// A handle to periodic calls that run in the background. Dropping it cancels the calls in progress, whereas [`PeriodicCallsHandle::stop`] waits
 /// for them to finish.
 #[must_use = "the calls end when this handle is dropped"]
-pub struct SteadyCalls {
+pub struct PeriodicCallsHandle {
     stop: oneshot::Sender<()>,
     task: AbortOnDropHandle<Vec<ObservedCall>>,
 }
 
-impl SteadyCalls {
+impl PeriodicCallsHandle {
     /// Starts no more calls, waits for those in progress, and returns all results in the order in which the calls began.
     pub async fn stop(self) -> Vec<ObservedCall> {
         drop(self.stop);

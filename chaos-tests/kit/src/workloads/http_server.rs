@@ -19,7 +19,7 @@ use tonic::Code;
 
 use super::instance::{Ending, Instance};
 use super::wire::{self, HttpBody, PayloadCounter};
-use super::{BodyShape, ReceivedRequest, ServerFault, WorkloadProtocol};
+use super::{HttpBodyProfile, ReceivedRequest, ServerFault, WorkloadProtocol};
 
 /// An HTTP response whose body may be [`Empty`]. A gRPC response that has its status in the headers needs the END_STREAM flag on the HTTP/2
 /// HEADERS frame. Hyper sets that flag only if the body is empty.
@@ -63,7 +63,7 @@ async fn answer(
     };
     let download = match head.headers.get(wire::DOWNLOAD) {
         Some(value) => value.to_str().ok().and_then(wire::decode_body),
-        None => Some(BodyShape::bytes(0)),
+        None => Some(HttpBodyProfile::bytes(0)),
     };
     let fault = instance.fault_at(head.uri.path());
     let progress = instance.record(ReceivedRequest {
@@ -115,7 +115,7 @@ async fn answer(
     response.map_err(io::Error::other)
 }
 
-fn whole_body(download: BodyShape, is_grpc: bool, code: Code) -> HttpBody {
+fn whole_body(download: HttpBodyProfile, is_grpc: bool, code: Code) -> HttpBody {
     let trailers = is_grpc.then(|| {
         let mut trailers = HeaderMap::new();
         trailers.insert(wire::GRPC_STATUS, i32::from(code).into());

@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{Duration, sleep};
 
-use super::BodyShape;
+use super::HttpBodyProfile;
 
 pub(super) const DOWNLOAD: &str = "x-download";
 pub(super) const INSTANCE: &str = "x-instance";
@@ -37,20 +37,20 @@ pub(super) fn http_body(frames: impl Stream<Item = Frame<Bytes>> + Send + 'stati
 }
 
 /// Describes a body as `CHUNKS CHUNK_SIZE PAUSE_IN_MICROSECONDS`.
-pub(super) fn encode_body(body: BodyShape) -> String {
+pub(super) fn encode_body(body: HttpBodyProfile) -> String {
     format!("{} {} {}", body.chunks, body.chunk_size, body.pause.as_micros())
 }
 
-pub(super) fn decode_body(text: &str) -> Option<BodyShape> {
+pub(super) fn decode_body(text: &str) -> Option<HttpBodyProfile> {
     let (chunks, rest) = text.split_once(' ')?;
     let (chunk_size, pause) = rest.split_once(' ')?;
     let pause = Duration::from_micros(pause.parse().ok()?);
-    Some(BodyShape::chunks(chunks.parse().ok()?, chunk_size.parse().ok()?, pause))
+    Some(HttpBodyProfile::chunks(chunks.parse().ok()?, chunk_size.parse().ok()?, pause))
 }
 
 /// Yields the chunks of `body`, with the configured pause before each. In gRPC each chunk is a message of the type
 /// `google.protobuf.BytesValue`.
-pub(super) fn chunks(body: BodyShape, is_grpc: bool) -> BoxStream<'static, Bytes> {
+pub(super) fn chunks(body: HttpBodyProfile, is_grpc: bool) -> BoxStream<'static, Bytes> {
     let mut chunk = Bytes::from(vec![0; body.chunk_size]);
     if is_grpc {
         let length = u32::try_from(chunk.encoded_len()).expect("a gRPC message is smaller than 4 GiB");
@@ -66,7 +66,7 @@ pub(super) fn chunks(body: BodyShape, is_grpc: bool) -> BoxStream<'static, Bytes
 }
 
 /// Yields the first half of the bytes of [`chunks`], rounded down.
-pub(super) fn first_half(body: BodyShape, is_grpc: bool) -> BoxStream<'static, Bytes> {
+pub(super) fn first_half(body: HttpBodyProfile, is_grpc: bool) -> BoxStream<'static, Bytes> {
     let (whole, halves) = (body.chunks / 2, body.chunks % 2);
     let cut = move |(index, chunk): (usize, Bytes)| if index < whole { chunk } else { chunk.slice(..chunk.len() / 2) };
     chunks(body, is_grpc).take(whole + halves).enumerate().map(cut).boxed()

@@ -7,9 +7,9 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Duration, sleep};
-use ursa_test_kit::links::{LinkProfile, NamespacedHost, VirtualNetwork};
+use ursa_test_kit::links::{NamespacedHost, NetworkLinkProfile, VirtualNetwork};
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{BodyShape, CallFailure, CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
+use ursa_test_kit::workloads::{CallFailure, CallSpec, HttpBodyProfile, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -47,7 +47,7 @@ impl Datagrams {
         Self { network, hosts, sockets }
     }
 
-    fn set_link(&self, link: LinkProfile) {
+    fn set_link(&self, link: NetworkLinkProfile) {
         self.network.set_link(&self.hosts[0], &self.hosts[1], link);
     }
 
@@ -65,7 +65,7 @@ impl Datagrams {
 
     /// Returns the numbers of the packets that arrived. An end marker, sent over a link without loss, shows when all have arrived.
     async fn received(&self) -> Vec<u8> {
-        self.set_link(LinkProfile::default());
+        self.set_link(NetworkLinkProfile::default());
         self.send(254..255).await;
         let mut numbers = Vec::new();
         loop {
@@ -89,7 +89,7 @@ async fn call_in_each_protocol_takes_at_least_the_round_trip() {
         assert!(warm.is_ok() && warm.duration >= 80 * MS, "{protocol:?}: {warm:?}");
         assert_eq!(server.requests()[0].peer.ip(), east.address());
     };
-    network.set_link(&west, &east, LinkProfile::new(80 * MS));
+    network.set_link(&west, &east, NetworkLinkProfile::new(80 * MS));
     futures::future::join_all(WorkloadProtocol::ALL.map(check)).await;
 }
 
@@ -98,10 +98,10 @@ async fn new_rate_slows_both_directions_of_an_open_connection() {
     let (network, east, west) = two_hosts();
     let (_server, caller) = workload(WorkloadProtocol::Http1, &east, &west).await;
     assert!(caller.call(CallSpec::default()).await.is_ok());
-    network.set_link(&east, &west, LinkProfile::default().megabits(8));
+    network.set_link(&east, &west, NetworkLinkProfile::default().megabits(8));
     for call in [
-        CallSpec::post(BodyShape::bytes(100_000)),
-        CallSpec::default().download(BodyShape::bytes(100_000)),
+        CallSpec::post(HttpBodyProfile::bytes(100_000)),
+        CallSpec::default().download(HttpBodyProfile::bytes(100_000)),
     ] {
         let outcome = caller.call(call).await;
         assert!(outcome.is_ok() && outcome.duration >= 100 * MS, "{outcome:?}");
@@ -111,7 +111,7 @@ async fn new_rate_slows_both_directions_of_an_open_connection() {
 #[tokio::test]
 async fn packets_keep_their_order_when_the_round_trip_shrinks() {
     let datagrams = Datagrams::new(1).await;
-    datagrams.set_link(LinkProfile::new(200 * MS));
+    datagrams.set_link(NetworkLinkProfile::new(200 * MS));
     datagrams.send(0..3).await;
     assert_eq!(datagrams.received().await, [0, 1, 2]);
 }
@@ -120,7 +120,7 @@ async fn packets_keep_their_order_when_the_round_trip_shrinks() {
 async fn same_seed_loses_the_same_packets() {
     let received = async |seed| {
         let datagrams = Datagrams::new(seed).await;
-        datagrams.set_link(LinkProfile::default().loss(0.5));
+        datagrams.set_link(NetworkLinkProfile::default().loss(0.5));
         datagrams.send(0..60).await;
         datagrams.received().await
     };
@@ -135,7 +135,7 @@ async fn cut_drops_the_packets_of_one_link_until_it_is_restored() {
     let datagrams = Datagrams::new(1).await;
     let [east, west, _] = &datagrams.hosts;
     datagrams.network.cut(west, east);
-    datagrams.set_link(LinkProfile::new(MS));
+    datagrams.set_link(NetworkLinkProfile::new(MS));
     datagrams.send(0..3).await;
     datagrams.network.restore(east, west);
     datagrams.send(3..5).await;

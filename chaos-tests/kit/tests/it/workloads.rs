@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::Duration;
 use tonic_prost::ProstCodec;
 use ursa_test_kit::workloads::{
-    BodyShape, CallFailure, CallSpec, Code, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer,
+    CallFailure, CallSpec, Code, HttpBodyProfile, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer,
 };
 use ursa_test_kit::{network, wait};
 
@@ -36,7 +36,7 @@ async fn requests_arrive(server: &WorkloadServer, count: usize) {
 async fn caller_and_server_both_record_a_call() {
     in_each_protocol(async |protocol, server, caller| {
         let outcome = caller
-            .call(CallSpec::post(BodyShape::bytes(300_000)).download(BodyShape::bytes(5_000_000)))
+            .call(CallSpec::post(HttpBodyProfile::bytes(300_000)).download(HttpBodyProfile::bytes(5_000_000)))
             .await;
         let expected = ObservedCall {
             instance: Some("a".to_owned()),
@@ -73,7 +73,7 @@ async fn get_carries_its_path_and_headers() {
 #[tokio::test]
 async fn slow_bodies_and_delays_take_their_time() {
     in_each_protocol(async |protocol, server, caller| {
-        let slow = BodyShape::chunks(4, 10, 20 * MS);
+        let slow = HttpBodyProfile::chunks(4, 10, 20 * MS);
         let upload = caller.call(CallSpec::post(slow)).await;
         let download = caller.call(CallSpec::default().download(slow)).await;
         assert_eq!((server.requests()[0].bytes, download.bytes), (40, 40), "{protocol:?}");
@@ -108,8 +108,8 @@ async fn cut_body_has_its_headers_and_half_of_its_bytes() {
         // An incomplete gRPC message does not count as payload.
         let half_of_one = if protocol == WorkloadProtocol::Grpc { 0 } else { 50 };
         for (body, bytes) in [
-            (BodyShape::chunks(4, 100, Duration::ZERO), 200),
-            (BodyShape::bytes(100), half_of_one),
+            (HttpBodyProfile::chunks(4, 100, Duration::ZERO), 200),
+            (HttpBodyProfile::bytes(100), half_of_one),
         ] {
             let outcome = caller.call(CallSpec::default().download(body)).await;
             let seen = (outcome.failure, outcome.instance.as_deref(), outcome.bytes);
@@ -341,7 +341,7 @@ async fn call_after_a_goaway_takes_a_new_connection() {
         })
     };
     let caller = WorkloadClient::start(WorkloadProtocol::Http2, address).await.reuse_connections();
-    let call = || caller.call(CallSpec::default().download(BodyShape::bytes(0)));
+    let call = || caller.call(CallSpec::default().download(HttpBodyProfile::bytes(0)));
     let later = async {
         is_held.await.unwrap();
         [call().await.failure, call().await.failure]

@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use ursa_runtime::lease::Deadline;
-use ursa_store::{MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError};
+use ursa_store::{MemberChange, MemberChangeError, MemberChangeOutcome, MemberChangeRefusal};
 
 use super::any_node;
 use crate::world::{SimulatedCluster, address};
@@ -47,7 +47,7 @@ pub(super) async fn change(world: &SimulatedCluster, rng: &mut StdRng, wanted: &
                 }
                 // Treat a rejection as final only if no earlier attempt has an unknown outcome. Such an attempt could still make the
                 // change.
-                Some(Err(MemberError::Refused(objection))) if !doubt && objection != MemberChangeRefusal::UnderWay => {
+                Some(Err(MemberChangeError::Refused(objection))) if !doubt && objection != MemberChangeRefusal::UnderWay => {
                     note!(world.trace, "refused: {objection}");
                     return Outcome::Refused;
                 }

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use ursa_runtime::tasks::OnExit;
+use ursa_runtime::tasks::TaskExitPolicy;
 
 use crate::world::SimulatedCluster;
 use crate::{ms, note, pause};
@@ -80,7 +80,7 @@ pub async fn play(world: SimulatedCluster, seed: u64, how_long: Duration) {
         });
         let Some((name, _, fault)) = chosen else { continue };
         let (here, own) = (world.clone(), StdRng::seed_from_u64(rng.random()));
-        all.spawn("fault", OnExit::Ignore, |_| async move {
+        all.spawn("fault", TaskExitPolicy::Ignore, |_| async move {
             note!(here.trace, "fault {name} begins");
             fault(here.clone(), own).await;
             note!(here.trace, "fault {name} is over");

@@ -28,7 +28,7 @@ const SETTLED: Duration = Duration::from_secs(1);
 
 /// State of one running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeSample {
+pub struct NodeStateSample {
     /// Number of the node's process.
     pub process: u32,
     pub term: u64,
@@ -46,7 +46,7 @@ pub struct NodeSample {
 /// All running nodes and the links between them at one time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterObservation {
-    pub nodes: BTreeMap<u64, NodeSample>,
+    pub nodes: BTreeMap<u64, NodeStateSample>,
     /// Pairs (smaller id first) that are connected in both directions, without faults.
     pub links: Vec<(u64, u64)>,
     /// Whether a change of leader was requested.
@@ -195,7 +195,8 @@ impl LivenessOracle {
 /// voters.
 fn groups(observation: &ClusterObservation) -> Vec<Vec<(u64, u32)>> {
     let linked = |a: u64, b: u64| a == b || observation.links.contains(&(a.min(b), a.max(b)));
-    let votes = |id: &u64, sample: &NodeSample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
+    let votes =
+        |id: &u64, sample: &NodeStateSample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
     let voters = observation.nodes.iter().filter(|(id, sample)| votes(id, sample));
     let up: Vec<(u64, u32)> = voters.map(|(id, sample)| (*id, sample.process)).collect();
     let decides = |group: &[(u64, u32)]| {
@@ -215,9 +216,9 @@ fn groups(observation: &ClusterObservation) -> Vec<Vec<(u64, u32)>> {
         .collect()
 }
 
-fn sample(world: &SimulatedCluster, running: &RunningStore) -> NodeSample {
+fn sample(world: &SimulatedCluster, running: &RunningStore) -> NodeStateSample {
     let status = running.store.status();
-    NodeSample {
+    NodeStateSample {
         process: running.process.number,
         term: status.term,
         leads: status.role == RaftRole::Leader && status.quorum,
@@ -235,7 +236,7 @@ fn scale(running: &RunningStore) -> u32 {
 
 fn observation(world: &SimulatedCluster) -> ClusterObservation {
     let up = world.all_running();
-    let nodes: BTreeMap<u64, NodeSample> = up.iter().map(|running| (running.process.node, sample(world, running))).collect();
+    let nodes: BTreeMap<u64, NodeStateSample> = up.iter().map(|running| (running.process.node, sample(world, running))).collect();
     let pairs = nodes
         .keys()
         .flat_map(|a| nodes.keys().map(move |b| (*a, *b)))
@@ -325,7 +326,7 @@ mod tests {
 
     fn shot(leader: Option<u64>, term: u64, links: &[(u64, u64)]) -> ClusterObservation {
         let nodes = (1..=3).map(|id| {
-            let sample = NodeSample {
+            let sample = NodeStateSample {
                 process: 1,
                 term,
                 leads: leader == Some(id),

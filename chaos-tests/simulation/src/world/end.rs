@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ursa_store::testing::SimDisk;
 
-use crate::effects::EffectCounter;
+use crate::effects::FaultEffectCounter;
 
 /// Folders in which a node has files.
 const FOLDERS: [&str; 3] = ["/node", "/node/log", "/node/snapshots"];
@@ -20,7 +20,7 @@ pub enum CrashKind {
 
 impl CrashKind {
     /// Returns the disk in the state in which the node's next process finds it.
-    pub(super) fn of(self, disk: &SimDisk, effects: &EffectCounter) -> SimDisk {
+    pub(super) fn of(self, disk: &SimDisk, effects: &FaultEffectCounter) -> SimDisk {
         // If the power failed during a disk call, the machine is already off.
         let before = (self == Self::PowerLoss || !disk.is_on()).then(|| content(disk));
         let found = match self {
@@ -53,7 +53,7 @@ mod tests {
 
     use super::*;
 
-    fn with(sync: bool) -> (SimDisk, EffectCounter) {
+    fn with(sync: bool) -> (SimDisk, FaultEffectCounter) {
         let disk = SimDisk::new(3);
         disk.create_dir(Path::new("/node/log")).unwrap();
         let file = disk.create(Path::new("/node/log/a")).unwrap();
@@ -62,7 +62,7 @@ mod tests {
             file.sync_data().unwrap();
             disk.sync_dir(Path::new("/node/log")).unwrap();
         }
-        (disk, EffectCounter::default())
+        (disk, FaultEffectCounter::default())
     }
 
     #[test]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use ursa_runtime::CancellationToken;
 use ursa_runtime::config::RedactedValue;
 use ursa_runtime::error::ErrorChain;
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_store::testing::SimDisk;
-use ursa_store::{ClusterConfig, FirstStart, RaftRole, Store, StoreConfig};
+use ursa_store::{ClusterConfig, FirstStartMode, RaftRole, Store, StoreConfig};
 
 use super::{CrashKind, NodeState, RunningStore, SimulatedCluster, StartOptions};
 use crate::disk::NodeDisk;
@@ -92,7 +92,7 @@ impl SimulatedCluster {
         let mut cluster = ClusterConfig::new(members, tls);
         if let Some(token) = token {
             cluster.join = Some(RedactedValue::new(token));
-            config.first_start = FirstStart::WaitToBeAdded;
+            config.first_start = FirstStartMode::WaitToBeAdded;
         }
         config.cluster = Some(cluster);
         config.timings = self.settings.timings;
@@ -170,7 +170,7 @@ impl SimulatedCluster {
         let (world, process) = (self.clone(), process.clone());
         let tasks = self.nodes.lock().get(&process.node).map(|node| node.tasks.clone());
         let Some(tasks) = tasks else { return };
-        tasks.spawn("stays-out", OnExit::Contain, |cancel| async move {
+        tasks.spawn("stays-out", TaskExitPolicy::Contain, |cancel| async move {
             while !process.is_over() && !cancel.is_cancelled() {
                 let status = store.status();
                 if status.admitted || status.role == RaftRole::Leader {

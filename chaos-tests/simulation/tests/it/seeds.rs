@@ -2,12 +2,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ursa_simulation::children::SeedBatch;
-use ursa_simulation::recorder::RunCounters;
+use ursa_simulation::children::SimulationBatch;
+use ursa_simulation::recorder::SimulationCounters;
 use ursa_simulation::run::{SimulationOptions, SimulationReport};
 
-fn batch(seeds: std::ops::Range<u64>, seconds: u64, jobs: usize) -> SeedBatch {
-    SeedBatch {
+fn batch(seeds: std::ops::Range<u64>, seconds: u64, jobs: usize) -> SimulationBatch {
+    SimulationBatch {
         program: PathBuf::from(env!("CARGO_BIN_EXE_simulate")),
         seeds,
         jobs,
@@ -64,7 +64,7 @@ const FEWEST: [(&str, u64); 18] = [
 
 #[test]
 fn two_hundred_seeds_pass() {
-    let (mut runs, mut done) = (0, RunCounters::default());
+    let (mut runs, mut done) = (0, SimulationCounters::default());
     batch(1..201, 6, processors()).run(|report| {
         assert!(report.is_good(), "{}", failure(&report, 6));
         assert!(report.done.agreed >= 2, "seed {}: nobody was looked at in the end", report.seed);

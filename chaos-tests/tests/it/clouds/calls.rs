@@ -10,7 +10,7 @@ use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
 use ursa_harness::clouds::{TestMesh, until};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol};
 
 use super::{clouds, link};
 
@@ -130,7 +130,7 @@ async fn ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     clouds.start_ingress(2, 11_002).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
     // Use slow downloads, because a retry cannot hide a failure once the answer has begun.
-    let slow = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(4, 100, Duration::from_millis(100)));
+    let slow = CallSpec::post(HttpBodyProfile::bytes(100)).download(HttpBodyProfile::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {
         for protocol in [WorkloadProtocol::Http1, WorkloadProtocol::Grpc] {

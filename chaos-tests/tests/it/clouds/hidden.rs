@@ -15,7 +15,7 @@ use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::links::NatControl;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, WorkloadClient, WorkloadProtocol};
 
 use super::calls::{DESTINATIONS, calls, mesh, shares};
 use super::control_plane::serve_tunnels;
@@ -93,7 +93,7 @@ async fn hidden_zone_gets_its_share_and_comes_back_after_faults() {
             callers.push(caller);
         }
     }
-    let large = CallSpec::post(BodyShape::bytes(20_000_000)).download(BodyShape::bytes(20_000_000));
+    let large = CallSpec::post(HttpBodyProfile::bytes(20_000_000)).download(HttpBodyProfile::bytes(20_000_000));
     let outcome = of_west[0].call(large).await;
     assert!(outcome.is_ok() && outcome.bytes == 20_000_000, "{outcome:?}");
     check_says(&clouds, "Hidden zone west is called through hub").await;
@@ -135,7 +135,7 @@ async fn a_congested_tunnel_breaks_no_stream(clouds: &TestMesh) {
         .unwrap();
     recovers(&caller).await;
     clouds.network.set_link(&clouds.hub, &clouds.west, link(700));
-    let quiet = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(2, 100, Duration::from_secs(3)));
+    let quiet = CallSpec::post(HttpBodyProfile::bytes(100)).download(HttpBodyProfile::chunks(2, 100, Duration::from_secs(3)));
     let outcome = caller.call(quiet).await;
     clouds.network.set_link(&clouds.hub, &clouds.west, link(20));
     assert!(outcome.is_ok(), "{outcome:?}\n{}", broken_connections(clouds).await);
@@ -150,7 +150,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     wait::until("both tunnels are open", async || tunnels_of(&clouds, "ingress-1", "west") == 2).await;
     a_congested_tunnel_breaks_no_stream(&clouds).await;
     // Use slow downloads, because a retry cannot hide a failure once the response has begun.
-    let slow = CallSpec::post(BodyShape::bytes(100)).download(BodyShape::chunks(4, 100, Duration::from_millis(100)));
+    let slow = CallSpec::post(HttpBodyProfile::bytes(100)).download(HttpBodyProfile::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {
         for (_, protocol, _) in PORTS {

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
 use ursa_harness::clouds::TestMesh;
-use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::links::NetworkLinkProfile;
 
-pub fn link(round_trip_ms: u64) -> LinkProfile {
-    LinkProfile::new(Duration::from_millis(round_trip_ms))
+pub fn link(round_trip_ms: u64) -> NetworkLinkProfile {
+    NetworkLinkProfile::new(Duration::from_millis(round_trip_ms))
 }
 
 /// Creates the hosts. Skips the test if a program is missing.

@@ -10,7 +10,7 @@ use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::{PORTS, resource};
 use ursa_test_kit::at_rest::admin_socket;
 use ursa_test_kit::wait::{self, ConditionWaiter};
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ServerFault, WorkloadClient, WorkloadServer};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ServerFault, WorkloadClient, WorkloadServer};
 
 use super::calls::{calls, shares};
 
@@ -89,7 +89,7 @@ async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
     join_all(first.iter_mut().map(WorkloadServer::start_again)).await;
     join_all(second.iter_mut().map(WorkloadServer::stop)).await;
     for caller in &callers {
-        let posts = std::iter::repeat_n(CallSpec::post(BodyShape::bytes(100)), 20);
+        let posts = std::iter::repeat_n(CallSpec::post(HttpBodyProfile::bytes(100)), 20);
         assert_eq!(shares(caller, posts).await, [("backend-1".to_owned(), 20)].into());
     }
 }
@@ -103,7 +103,7 @@ async fn frozen_instance_is_ejected_but_one_with_invalid_responses_stays() {
     clouds.signal("west", Signal::SIGKILL).unwrap().wait().await.unwrap();
     let _load = callers[0].call_steadily(CallSpec::default(), Duration::from_millis(50));
     first[0].fail(ServerFault::CutBody);
-    let slow = CallSpec::default().download(BodyShape::chunks(4, 10, Duration::from_millis(100)));
+    let slow = CallSpec::default().download(HttpBodyProfile::chunks(4, 10, Duration::from_millis(100)));
     assert!(shares(&callers[0], std::iter::repeat_n(slow, 20)).await["failed"] > 2);
     first[0].recover();
     assert_eq!(stat(&clouds, "shop", "ejections_enforced_total").await, 0);
@@ -124,7 +124,7 @@ async fn stalled_downloads_are_reset_before_small_calls_fail() {
         return;
     };
     let download = CallSpec::default()
-        .download(BodyShape::chunks(1000, 64 << 10, Duration::ZERO))
+        .download(HttpBodyProfile::chunks(1000, 64 << 10, Duration::ZERO))
         .stalled();
     let period = Duration::from_millis(100);
     let _downloads = Vec::from_iter(callers.iter().map(|caller| caller.call_steadily(download.clone(), period)));

@@ -6,12 +6,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use ursa_harness::builder::{MeshBuilder, MeshComponent};
 use ursa_harness::clouds::proxies::{identity, resource};
-use ursa_harness::clouds::{HostApi, TestMesh};
+use ursa_harness::clouds::{NamespacedApiClient, TestMesh};
 use ursa_harness::mesh::topology::port;
 use ursa_model::{Kind, Labels, Resource, ResourceKey, share::RolloutShare};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{
-    BodyShape, CallFailure, CallSpec, ObservedCall, ServerFault, SteadyCalls, WorkloadClient, WorkloadProtocol, WorkloadServer,
+    CallFailure, CallSpec, HttpBodyProfile, ObservedCall, PeriodicCallsHandle, ServerFault, WorkloadClient, WorkloadProtocol,
+    WorkloadServer,
 };
 
 /// One protocol that the outage tests cover: a column of the outage matrix. `name` names both the protocol's port and the workload that
@@ -42,9 +43,9 @@ impl OutageProtocol {
     /// Returns the calls that the callers of this protocol make. Every protocol has a short call, and HTTP also has a POST. Every protocol
     /// except `TcpServerFirst` also has a download or stream that takes 500 ms.
     pub fn calls(self) -> Vec<CallSpec> {
-        let download = CallSpec::default().download(BodyShape::chunks(2, 1024, Duration::from_millis(250)));
+        let download = CallSpec::default().download(HttpBodyProfile::chunks(2, 1024, Duration::from_millis(250)));
         let calls = match self.protocol {
-            WorkloadProtocol::Http1 => vec![CallSpec::default(), CallSpec::post(BodyShape::bytes(100)), download],
+            WorkloadProtocol::Http1 => vec![CallSpec::default(), CallSpec::post(HttpBodyProfile::bytes(100)), download],
             WorkloadProtocol::TcpServerFirst => vec![CallSpec::default()],
             _ => vec![CallSpec::default(), download],
         };
@@ -64,7 +65,7 @@ pub struct OutageCase {
     /// The calling workload.
     pub from: String,
     pub callers: Vec<WorkloadClient>,
-    running: Vec<SteadyCalls>,
+    running: Vec<PeriodicCallsHandle>,
 }
 
 impl OutageCase {
@@ -95,7 +96,7 @@ impl OutageCase {
     }
 
     pub async fn stop(&mut self) {
-        futures::future::join_all(self.running.drain(..).map(SteadyCalls::stop)).await;
+        futures::future::join_all(self.running.drain(..).map(PeriodicCallsHandle::stop)).await;
     }
 }
 
@@ -176,7 +177,7 @@ impl OutageMesh {
         })
     }
 
-    pub fn global(&self) -> HostApi {
+    pub fn global(&self) -> NamespacedApiClient {
         self.clouds.node(1).unwrap()
     }
 

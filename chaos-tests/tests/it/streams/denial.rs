@@ -10,7 +10,7 @@ use ursa_harness::clouds::proxies::{PORTS, identity};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{CallSpec, ObservedCall, SteadyCalls, WorkloadClient, WorkloadProtocol};
+use ursa_test_kit::workloads::{CallSpec, ObservedCall, PeriodicCallsHandle, WorkloadClient, WorkloadProtocol};
 
 use super::held::{self, GRPC, LongLivedStreams, TCP, WEBSOCKET};
 use super::policies;
@@ -96,7 +96,7 @@ impl Instance {
         self.expect(clouds, "is refused", is_refusal).await;
     }
 
-    async fn call_steadily(self, clouds: &TestMesh, protocols: &[WorkloadProtocol]) -> Vec<SteadyCalls> {
+    async fn call_steadily(self, clouds: &TestMesh, protocols: &[WorkloadProtocol]) -> Vec<PeriodicCallsHandle> {
         let callers = self
             .callers(clouds)
             .await
@@ -153,7 +153,7 @@ async fn expect_closed(clouds: &TestMesh, all: &[(Instance, LongLivedStreams)], 
 }
 
 /// Stops steady calls, and asserts that all of them have succeeded, or none.
-async fn expect_outcomes(all: Vec<SteadyCalls>, succeed: bool) {
+async fn expect_outcomes(all: Vec<PeriodicCallsHandle>, succeed: bool) {
     for calls in all {
         let outcomes = calls.stop().await;
         let unexpected = Vec::from_iter(outcomes.iter().filter(|outcome| outcome.is_ok() != succeed));

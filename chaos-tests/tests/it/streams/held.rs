@@ -11,7 +11,7 @@ use ursa_harness::clouds::TestMesh;
 use ursa_harness::clouds::proxies::BackendDestination;
 use ursa_test_kit::links::NamespacedHost;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 /// The backend's ports, by which the test names its streams.
 pub const WEBSOCKET: u16 = 80;
@@ -91,7 +91,9 @@ impl LongLivedStreams {
         let answer = wait::within("the upgrade", head(&mut websocket)).await;
         assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
         let (hour, pause) = (Duration::from_secs(3600), Duration::from_millis(100));
-        let stream = CallSpec::default().download(BodyShape::chunks(36_000, 8, pause)).deadline(hour);
+        let stream = CallSpec::default()
+            .download(HttpBodyProfile::chunks(36_000, 8, pause))
+            .deadline(hour);
         let tcp = tcp.reuse_connections();
         assert!(tcp.call(CallSpec::default()).await.is_ok());
         Self {

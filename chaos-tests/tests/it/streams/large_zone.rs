@@ -19,7 +19,7 @@ use ursa_harness::clouds::proxies::{BackendDestination, PORTS, resource};
 use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
-use ursa_test_kit::workloads::{BodyShape, CallSpec, WorkloadProtocol};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, WorkloadProtocol};
 
 use super::held::{self, LongLivedStreams};
 use super::{Bed, put};
@@ -225,7 +225,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
     let mut grpc = Vec::new();
     let mut open_stream = async |clouds: &TestMesh, to| {
         let caller = clouds.caller(to, WorkloadProtocol::Grpc).await.unwrap();
-        let stream = CallSpec::default().download(BodyShape::chunks(36_000, 8, Duration::from_millis(100)));
+        let stream = CallSpec::default().download(HttpBodyProfile::chunks(36_000, 8, Duration::from_millis(100)));
         grpc.push(tokio::spawn(async move {
             caller.call(stream.deadline(Duration::from_secs(3600))).await
         }));
@@ -264,7 +264,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
     let renewed = format!("cluster.{OF_WEST}_grpc.upstream_cx_max_duration_reached");
     let caller = bed.clouds.caller(BackendDestination::West, WorkloadProtocol::Grpc).await.unwrap();
     let long = CallSpec::default()
-        .download(BodyShape::chunks(32, 8, Duration::from_secs(1)))
+        .download(HttpBodyProfile::chunks(32, 8, Duration::from_secs(1)))
         .deadline(Duration::from_secs(120));
     assert!(caller.call(long).await.is_ok());
     assert!(stat(&bed.clouds, "frontend", &renewed).await > 0);

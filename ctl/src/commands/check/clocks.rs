@@ -3,7 +3,7 @@ use ursa_diagnosis::{
     CheckFinding, CheckStatus,
     check::{of_events, plane},
 };
-use ursa_runtime::clock::ClockError;
+use ursa_runtime::clock::ClockSkew;
 
 use super::Facts;
 
@@ -14,7 +14,7 @@ pub(super) fn differences(facts: &Facts) -> Vec<CheckFinding> {
     let own = facts
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
-    let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockError::new));
+    let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockSkew::new));
     let warning = |message| CheckFinding::new(CheckStatus::Warning, message, plane::CLOCK_ADVICE);
     let of_zones = of_events::clocks(facts.events(EVENTS));
     own.map(warning).into_iter().chain(nodes).chain(of_zones).collect()
@@ -45,7 +45,7 @@ mod tests {
             (EVENTS, json!({"items": [event("20 s behind"), event("15 s behind")]})),
         ];
         let facts = Facts {
-            own_clock: ClockError::new(600_000),
+            own_clock: ClockSkew::new(600_000),
             ..Facts::of(answers.into()).unwrap()
         };
         let found: Vec<String> = differences(&facts).into_iter().map(|finding| finding.message).collect();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hyper::Method;
-use ursa_api::deletions::{DeletionList, HeldResources, RestoredResources};
+use ursa_api::deletions::{PendingDeletionList, RestoredResources, ZonePendingDeletions};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
@@ -17,7 +17,7 @@ use crate::terminal::{Paint, line, note, print, warn, width};
 /// Maximum number of resources in the table.
 const MAX_ROWS: usize = 100;
 
-type ZoneAnswers = ZoneReplies<HeldResources>;
+type ZoneAnswers = ZoneReplies<ZonePendingDeletions>;
 
 fn is_global(client: &mut BlockingClient) -> Result<bool> {
     match client.get("/zones/_applied") {
@@ -29,7 +29,7 @@ fn is_global(client: &mut BlockingClient) -> Result<bool> {
 
 /// Whether a decision about `global` goes to the zones. It does not at a zone control plane, or if a zone has that name and lacks resources.
 pub(super) fn is_for_zones(client: &mut BlockingClient) -> Result<bool> {
-    let own: DeletionList = client.read_as("/held-removals")?;
+    let own: PendingDeletionList = client.read_as("/held-removals")?;
     Ok(own.items.iter().all(|item| item.peer != GLOBAL) && is_global(client)?)
 }
 
@@ -135,7 +135,7 @@ pub(super) fn decide(client: &mut BlockingClient, holder: Option<&str>, confirms
         client,
         &path(action, &[("zone", holder), ("type", kind), ("force", force.then_some("true"))]),
     )?;
-    let count = |zone: &HeldResources| if confirms { zone.confirmed } else { zone.count };
+    let count = |zone: &ZonePendingDeletions| if confirms { zone.confirmed } else { zone.count };
     let zones = listed(held.zones.iter().filter(|zone| count(zone) > 0).map(|zone| &zone.zone));
     let total: usize = held.zones.iter().map(count).sum();
     match (total, confirms) {

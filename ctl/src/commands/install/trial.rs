@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Namespace, Pod, Secret, Servic
 use serde_json::{Value, json};
 use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_ctl_client::forward::ClusterPort;
+use ursa_ctl_client::forward::PortForwardTarget;
 use ursa_model::labels::K8S_NAMESPACE;
 
 use super::{requirements, volume};
@@ -251,7 +251,7 @@ impl<'a> Trial<'a> {
             })?;
         }
         for (from, to) in pairs {
-            let port = ClusterPort {
+            let port = PortForwardTarget {
                 context: from.cluster.context.clone(),
                 namespace: self.namespace.clone(),
                 object: "pod/trial".to_owned(),

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use ursa_diagnosis::listed;
-use ursa_diagnosis::suggest::{NamespaceSurvey, PolicySuggestion, PolicySuggestions, SurveyedPort, UNLOCKED};
+use ursa_diagnosis::suggest::{NamespaceSurvey, NamespaceSurveyPort, PolicySuggestion, PolicySuggestions, UNLOCKED};
 use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch};
 
 use super::cluster::{Entry, Inventory};
@@ -76,13 +76,13 @@ impl Facts<'_> {
         all.find(|one| one.zone == self.scope.zone && one.namespace == self.scope.namespace)
     }
 
-    fn ports(&self) -> &[SurveyedPort] {
+    fn ports(&self) -> &[NamespaceSurveyPort] {
         self.survey().map_or(&[], |survey| &survey.ports)
     }
 
     /// Returns the port that a MeshTLS opens.
-    fn port_of(&self, tls: &Value) -> Option<&SurveyedPort> {
-        let is_own = |port: &&SurveyedPort| port.permissive.as_ref().is_some_and(|own| meta(own).name == meta(tls).name);
+    fn port_of(&self, tls: &Value) -> Option<&NamespaceSurveyPort> {
+        let is_own = |port: &&NamespaceSurveyPort| port.permissive.as_ref().is_some_and(|own| meta(own).name == meta(tls).name);
         self.ports().iter().find(is_own)
     }
 
@@ -236,7 +236,7 @@ impl Changes {
             return;
         };
         let kept = BTreeSet::from_iter(kept.iter().filter_map(|tls| Some(&facts.port_of(tls)?.port)));
-        let is_open = |port: &&SurveyedPort| port.is_open || port.follows.iter().any(|other| kept.contains(other));
+        let is_open = |port: &&NamespaceSurveyPort| port.is_open || port.follows.iter().any(|other| kept.contains(other));
         let open = BTreeSet::from_iter(survey.ports.iter().filter(is_open).map(|port| &port.port));
         for port in &survey.ports {
             let name = port.port.to_string();

@@ -7,7 +7,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
-use ursa_diagnosis::suggest::SurveyedPort;
+use ursa_diagnosis::suggest::NamespaceSurveyPort;
 
 use crate::clusters::kubectl::{Cluster, Object};
 use crate::clusters::unlocked::Scope;
@@ -34,7 +34,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn leads_to(&self, port: &SurveyedPort) -> bool {
+    pub(super) fn leads_to(&self, port: &NamespaceSurveyPort) -> bool {
         self.service == port.port.name && (self.port == port.port.port || self.port == port.number.to_string())
     }
 }

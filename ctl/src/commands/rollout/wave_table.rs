@@ -1,5 +1,5 @@
 //! The table of `rollout status`: the waves to which the global control plane sends the changes, and the waves that have confirmed them.
-use ursa_api::applied::{ZoneSyncState, ZonesApplied};
+use ursa_api::applied::{ZoneSyncState, ZoneSyncStateList};
 use ursa_api::history::TypedResourceName;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::Result;
@@ -30,7 +30,7 @@ impl Delivery {
         Ok(Self {
             waves: typed(&rollout["spec"]["waves"])?,
             changes: changes.into_iter().flatten().map(in_mesh).collect(),
-            zones: client.read_as::<ZonesApplied>("/zones/_applied")?.zones,
+            zones: client.read_as::<ZoneSyncStateList>("/zones/_applied")?.zones,
         })
     }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::tokens::{
-    KeyRotation, KeyRotationStep, KeySharing, RevocationRequest, TokenChange, TokenInfo, TokenKind, TokenList, TokenState,
+    KeyRotation, KeyRotationStep, RevocationRequest, SigningKeySharing, TokenChange, TokenInfo, TokenKind, TokenList, TokenState,
 };
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::ContextStore;
@@ -188,8 +188,8 @@ impl RotateKeyArgs {
             _ => KeyRotationStep::Begin,
         };
         let sharing = match (self.per_zone, self.share_with_zones) {
-            (true, _) => Some(KeySharing::PerZone),
-            (_, true) => Some(KeySharing::ShareWithZones),
+            (true, _) => Some(SigningKeySharing::PerZone),
+            (_, true) => Some(SigningKeySharing::ShareWithZones),
             _ => None,
         };
         let question = match kind {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
-use ursa_api::deletions::{HeldResource, HeldResources};
+use ursa_api::deletions::{ResourcePendingDeletion, ZonePendingDeletions};
 use ursa_diagnosis::{
     AlarmTrigger, FindingCode, LostProxy,
     check::{NamedCheckResult, of_record, tokens},
@@ -16,7 +16,7 @@ use ursa_model::{
 };
 use ursa_state::{
     events::{self, StoredEvent},
-    records::{RecordKind, UnreadableRecord},
+    records::{InternalRecordKind, UnreadableRecord},
 };
 use ursa_traffic::{
     CallCounts, CalledServicePort, Reason, TrafficReport, TrafficWindow, ledger::ReportingProxy, monitor::TrafficMonitor,
@@ -124,15 +124,15 @@ fn with_fault(code: FindingCode) -> Observation {
             all.put(Kind::MeshTLS, "open", &[], json!({"rules": [{"default": {"mode": "Permissive"}}]}));
         }
         FindingCode::Deletions => {
-            let items = vec![HeldResource {
+            let items = vec![ResourcePendingDeletion {
                 kind: Kind::MeshTrafficPermission.name().to_owned(),
-                ..HeldResource::default()
+                ..ResourcePendingDeletion::default()
             }];
-            all.zone.held = Some(HeldResources {
+            all.zone.held = Some(ZonePendingDeletions {
                 count: 1,
                 items,
                 needs_decision: true,
-                ..HeldResources::default()
+                ..ZonePendingDeletions::default()
             });
         }
         FindingCode::ProxiesCutOff => ["web", "pay"].into_iter().for_each(|proxy| all.disconnect(proxy)),
@@ -195,7 +195,7 @@ fn with_fault(code: FindingCode) -> Observation {
         FindingCode::Members => all.node("members", json!([{"id": 2}])),
         FindingCode::Store => return Observation::of_store(1, Some("it has no quorum")),
         FindingCode::Records => {
-            let (kind, name) = (RecordKind::Recovery, "ursa-recovery".to_owned());
+            let (kind, name) = (InternalRecordKind::Recovery, "ursa-recovery".to_owned());
             all.zone
                 .more
                 .extend(NamedCheckResult::all("records", vec![of_record(&UnreadableRecord { kind, name })]));

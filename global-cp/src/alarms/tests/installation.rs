@@ -11,8 +11,8 @@ use ursa_diagnosis::{
 use ursa_model::{Kind, KindScope, ResourceKey, Timestamp, labels};
 use ursa_questions::survey::ZoneReplies;
 use ursa_state::{
-    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
-    observed,
+    Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    WritePrecondition, observed,
 };
 
 use crate::alarms::problems::Observation;
@@ -22,13 +22,13 @@ const EARLIER: &str = "2020-01-01T00:00:00Z";
 /// A healthy global control plane, and its zone `east` with the services `web` and `pay`.
 pub(super) struct Installation {
     state: StoreState,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     pub(super) evidence: IncidentEvidence,
     pub(super) global: SelfCheckInput,
     pub(super) zone: SelfCheckInput,
 }
 
-fn catalog(state: &StoreState, observed: &ObservedTier) -> ResourceCatalog {
+fn catalog(state: &StoreState, observed: &ObservedStateStore) -> ResourceCatalog {
     ResourceCatalog {
         role: ControlPlaneRole::Global,
         durable: state.view().clone(),
@@ -38,7 +38,7 @@ fn catalog(state: &StoreState, observed: &ObservedTier) -> ResourceCatalog {
 
 impl Installation {
     pub(super) fn new() -> Self {
-        let (state, observed) = (StoreState::default(), ObservedTier::default());
+        let (state, observed) = (StoreState::default(), ObservedStateStore::default());
         let mut new = Self {
             evidence: IncidentEvidence::new(catalog(&state, &observed), None, None, Timestamp::now()),
             state,
@@ -96,7 +96,7 @@ impl Installation {
         if [Kind::Dataplane, Kind::DataplaneInsight, Kind::ZoneInsight].contains(&kind) {
             self.observed.apply(
                 now,
-                [observed::ObservedChange::Put {
+                [observed::ObservedStateChange::Put {
                     key,
                     labels,
                     spec: spec.into(),

@@ -4,22 +4,22 @@ use std::{path::Path, sync::Arc, time::Duration};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 use ursa_plane::ControlPlane;
-use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReplyFuture};
 use ursa_runtime::{
     PropagationLog,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
-use ursa_state::{Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, WriteOp, WritePrecondition};
+use ursa_state::{Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, WriteOp, WritePrecondition};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
-use ursa_sync::{ClientConfig, ClientParts, DeletionRegistry, KdsClient, SyncMetrics, client::ZoneTokenSource};
+use ursa_sync::{ClientConfig, DeletionRegistry, KdsClient, KdsClientDependencies, SyncMetrics, client::ZoneTokenSource};
 
 /// A fake that answers each query about a proxy. The response contains the query itself and the name that the proxy has in its zone.
 struct Echo;
 
-impl QueryHandler for Echo {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture {
         let answer = json!({"proxy": dataplane.name(), "question": question}).to_string();
-        let answer: Result<bytes::Bytes, QueryError> = Ok(answer.into());
+        let answer: Result<bytes::Bytes, DiagnosticQueryError> = Ok(answer.into());
         Box::pin(std::future::ready(answer))
     }
 }
@@ -36,7 +36,7 @@ impl FakeZone {
     pub async fn connect(dir: &Path, addresses: Vec<String>, ca_pem: String) -> Self {
         let tasks = TaskGroup::new();
         let store = Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
-        let plane = ControlPlane::new(ControlPlaneRole::Zone, store.clone(), ObservedTier::default());
+        let plane = ControlPlane::new(ControlPlaneRole::Zone, store.clone(), ObservedStateStore::default());
         let config = ClientConfig {
             zone: "east".parse().unwrap(),
             instance_id: "east-1".to_owned(),
@@ -48,7 +48,7 @@ impl FakeZone {
             keepalive: Duration::from_secs(20),
             compress: false,
         };
-        let parts = ClientParts {
+        let parts = KdsClientDependencies {
             source: plane.source(),
             sink: Arc::new(plane.clone()),
             stages: PropagationLog::new(16),
@@ -57,7 +57,7 @@ impl FakeZone {
         let (client, _) = KdsClient::new(config, parts).unwrap();
         client.answer_questions(Arc::new(Echo));
         let deletions = client.deletions();
-        tasks.spawn("kds-client", OnExit::Ignore, move |cancel| client.run(cancel));
+        tasks.spawn("kds-client", TaskExitPolicy::Ignore, move |cancel| client.run(cancel));
         Self {
             store,
             deletions,

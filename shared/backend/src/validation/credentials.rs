@@ -12,7 +12,7 @@ use ursa_model::{
 };
 use ursa_pki::token::{TokenSecretFamily, VerifyingKey};
 
-use super::{CandidateResource, label_field};
+use super::{ResourceToValidate, label_field};
 
 /// Maximum number of zones to which a secret can be limited.
 const MAX_ZONES: usize = 256;
@@ -32,7 +32,7 @@ pub fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<TokenSecretFam
 }
 
 /// Validates a secret that holds a token signing key or a token revocation list, and the zones of any secret.
-pub(super) fn check_token_secret(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
+pub(super) fn check_token_secret(candidate: &ResourceToValidate<'_>, found: &mut FieldViolations) {
     if let Some(family) = token_family(candidate.kind, candidate.mesh, candidate.name)
         // Skip a secret without data, because its parser has already reported that error.
         && let Some(content) = from_value::<Secret>(candidate.spec.clone()).ok().and_then(|secret| secret.bytes())
@@ -46,7 +46,7 @@ pub(super) fn check_token_secret(candidate: &CandidateResource<'_>, found: &mut 
 }
 
 /// Validates the label that limits a secret to some zones.
-fn check_zones(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
+fn check_zones(candidate: &ResourceToValidate<'_>, found: &mut FieldViolations) {
     let Some(zones) = secret::zones(candidate.labels) else { return };
     let field = label_field(secret::ZONES);
     if !matches!(candidate.kind, Kind::Secret | Kind::GlobalSecret) {
@@ -66,7 +66,7 @@ fn check_zones(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
 
 /// Validates the CAs in a resource. Envoy accepts no peer if a MeshTrust has no self-signed certificate, and a proxy serves nothing if its
 /// CA cannot issue certificates.
-pub(super) fn check_certificates(candidate: &CandidateResource<'_>, found: &mut FieldViolations) {
+pub(super) fn check_certificates(candidate: &ResourceToValidate<'_>, found: &mut FieldViolations) {
     match candidate.kind {
         Kind::MeshTrust => {
             if let Ok(trust) = from_value::<MeshTrust>(candidate.spec.clone())

@@ -12,10 +12,10 @@ use ursa_model::{
 use ursa_policy::select::is_shadow;
 use ursa_state::StoreView;
 
-use super::{CandidateResource, validate, widening};
+use super::{ResourceToValidate, validate, widening};
 
 /// Returns the violations for which a resource would be refused if it were new. Its spec need not be canonical.
-pub fn violations(candidate: &CandidateResource<'_>) -> FieldViolations {
+pub fn violations(candidate: &ResourceToValidate<'_>) -> FieldViolations {
     let mut found = candidate
         .kind
         .written(candidate.spec)
@@ -51,7 +51,7 @@ pub fn has_spec(stored: &Resource, spec: &Value) -> bool {
 }
 
 /// The stored version of a resource, compared with a write.
-pub struct StoredVersion<'a> {
+pub struct StoredResourceVersion<'a> {
     /// The violations of the stored version.
     pub violations: FieldViolations,
     pub labels: &'a Labels,
@@ -59,11 +59,11 @@ pub struct StoredVersion<'a> {
     pub has_same_spec: bool,
 }
 
-impl<'a> StoredVersion<'a> {
+impl<'a> StoredResourceVersion<'a> {
     /// Validates `stored`, and compares it with the canonical `spec` of a write.
     pub fn of(stored: &'a Resource, spec: &Value) -> Self {
         let before = stored.spec.to_value();
-        let violations = violations(&CandidateResource {
+        let violations = violations(&ResourceToValidate {
             kind: stored.kind(),
             mesh: stored.mesh(),
             name: stored.name(),

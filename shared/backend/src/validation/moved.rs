@@ -5,7 +5,7 @@ use serde_json::Value;
 use ursa_model::{FieldViolations, Kind, Resource, kuma_tags, labels};
 use ursa_state::StoreView;
 
-use super::CandidateResource;
+use super::ResourceToValidate;
 
 /// The name of the MeshIdentity that `ursactl move identities` creates. It issues the certificates once it selects by the mesh's label.
 pub const IDENTITY: &str = "ursa";
@@ -13,8 +13,8 @@ pub const IDENTITY: &str = "ursa";
 pub const ADVICE: &str = "Replace the files of `ursactl migrate` with the stored resources: see step 5 of docs/guides/migrate-from-kuma.md";
 
 /// Checks that a write does not undo the change of identities. `stored` is the version that it replaces.
-pub fn check(candidate: &CandidateResource<'_>, stored: Option<&Resource>, view: &StoreView) -> FieldViolations {
-    let CandidateResource { kind, mesh, spec, .. } = *candidate;
+pub fn check(candidate: &ResourceToValidate<'_>, stored: Option<&Resource>, view: &StoreView) -> FieldViolations {
+    let ResourceToValidate { kind, mesh, spec, .. } = *candidate;
     let mut found = FieldViolations::default();
     let identities = || view.list_in(Kind::MeshIdentity, mesh);
     let has_switched = identities()

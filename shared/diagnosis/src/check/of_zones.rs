@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_questions::question::{self, DiagnosticQuery, QueryReply};
+use ursa_questions::question::{self, DiagnosticQuery, DiagnosticReply};
 use ursa_questions::survey::ZoneReplies;
 
 use super::{HealthReport, NamedCheckResult};
@@ -39,8 +39,8 @@ pub struct ZoneChecks {
     pub production: Vec<CheckFinding>,
 }
 
-impl QueryReply for ZoneChecks {
-    type To = question::ChecksQuery;
+impl DiagnosticReply for ZoneChecks {
+    type To = question::HealthFindingsQuery;
     const QUESTION: fn(Self::To) -> DiagnosticQuery = DiagnosticQuery::Checks;
 }
 

@@ -3,7 +3,7 @@
 
 use ursa_api::{
     cluster::{ClusterView, MemberView},
-    deletions::{DeletionList, HeldResource, HeldResources, PendingDeletionsView},
+    deletions::{PendingDeletionList, PendingDeletionsView, ResourcePendingDeletion, ZonePendingDeletions},
     tokens::TokenInfo,
 };
 use ursa_model::Timestamp;
@@ -27,16 +27,16 @@ pub const CERTIFICATE_NOTICE: i64 = 30 * 86_400;
 pub struct SelfCheckInput {
     pub cluster: Option<ClusterView>,
     /// At a global control plane: the resources that zones lacked when they reconnected.
-    pub deletions: Option<DeletionList>,
+    pub deletions: Option<PendingDeletionList>,
     /// In a zone: the resources that the global control plane lacks.
-    pub held: Option<HeldResources>,
+    pub held: Option<ZonePendingDeletions>,
     /// The CA of the control plane's own certificates.
     pub ca_pem: String,
     /// The findings of checks that the program runs itself, such as those of a Kubernetes cluster.
     pub more: Vec<NamedCheckResult>,
     /// In a zone: the tokens that the zone and its connected proxies use.
     pub tokens_in_use: Vec<TokenInfo>,
-    pub settings: super::production::ProductionSettings,
+    pub settings: super::production::ProductionCheckSettings,
 }
 
 /// Runs all checks of a control plane.
@@ -198,7 +198,7 @@ pub fn authority(pem: &str, now: i64) -> Vec<CheckFinding> {
 const NO_DELETION: &str = "No deletion is pending at this control plane";
 
 /// Reports the resources that a peer lacked when it reconnected.
-pub fn deletions(pending: &DeletionList) -> Vec<CheckFinding> {
+pub fn deletions(pending: &PendingDeletionList) -> Vec<CheckFinding> {
     let finding = |PendingDeletionsView { peer, kind, count, .. }: &PendingDeletionsView| {
         CheckFinding::new(
             CheckStatus::Warning,
@@ -219,9 +219,9 @@ pub fn deletions(pending: &DeletionList) -> Vec<CheckFinding> {
 }
 
 /// Names the first resources that a zone holds, and counts the others.
-pub fn held_titles(held: &HeldResources) -> String {
+pub fn held_titles(held: &ZonePendingDeletions) -> String {
     let unnamed = std::iter::repeat_n(String::new(), held.count.saturating_sub(held.items.len()).min(MAX_COUNTED));
-    listed(held.items.iter().map(HeldResource::title).chain(unnamed))
+    listed(held.items.iter().map(ResourcePendingDeletion::title).chain(unnamed))
 }
 
 /// Maximum number of held resources that a message counts.
@@ -229,11 +229,11 @@ const MAX_COUNTED: usize = 1_000_000;
 
 /// Reports the resources that a zone still applies although the global control plane lacks them. The text does not name the zone, so the
 /// global control plane shows it once for all zones that hold the same resources.
-fn held(held: &HeldResources) -> Vec<CheckFinding> {
+fn held(held: &ZonePendingDeletions) -> Vec<CheckFinding> {
     if held.count == 0 {
         return vec![CheckFinding::ok(NO_DELETION)];
     }
-    let verdict = match held.needs_decision && held.items.iter().any(HeldResource::directs_calls) {
+    let verdict = match held.needs_decision && held.items.iter().any(ResourcePendingDeletion::directs_calls) {
         true => CheckStatus::Failed,
         false => CheckStatus::Warning,
     };
@@ -280,9 +280,9 @@ mod tests {
 
     #[test]
     fn unreachable_node_makes_pending_deletions_unknown() {
-        let pending = DeletionList {
+        let pending = PendingDeletionList {
             unreachable_nodes: vec![3],
-            ..DeletionList::default()
+            ..PendingDeletionList::default()
         };
         assert!(deletions(&pending).iter().map(|found| found.verdict).eq([CheckStatus::Unknown]));
     }
@@ -290,16 +290,16 @@ mod tests {
     #[test]
     fn pending_policy_deletion_fails_and_secret_names_stay_hidden() {
         let judged = |kind: &str, needs_decision| {
-            let item = HeldResource {
+            let item = ResourcePendingDeletion {
                 kind: kind.to_owned(),
                 name: "shut".to_owned(),
-                ..HeldResource::default()
+                ..ResourcePendingDeletion::default()
             };
-            let found = held(&HeldResources {
+            let found = held(&ZonePendingDeletions {
                 count: 1,
                 items: vec![item],
                 needs_decision,
-                ..HeldResources::default()
+                ..ZonePendingDeletions::default()
             });
             (found[0].verdict, found[0].message.contains("shut"))
         };

@@ -17,7 +17,7 @@ const HOUR: u64 = 3_600_000;
 
 /// The settings of the responding node that matter in production.
 #[derive(Clone, Debug, Default)]
-pub struct ProductionSettings {
+pub struct ProductionCheckSettings {
     pub anonymous_reads: bool,
     /// Whether a global control plane accepts zones without a token.
     pub accepts_any_zone: bool,
@@ -41,7 +41,7 @@ fn point(holds: bool, good: &str, bad: &str, advice: &str) -> CheckFinding {
 
 /// Checks the settings, the nodes and the backups of a control plane.
 pub fn of_plane(state: &SelfCheckInput, now: Timestamp) -> Vec<CheckFinding> {
-    let ProductionSettings { last_backup, .. } = state.settings;
+    let ProductionCheckSettings { last_backup, .. } = state.settings;
     let mut found = vec![point(
         !state.settings.anonymous_reads,
         "Reading the API needs a token",

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_api::{
-    applied::{ZoneSyncState, ZonesApplied},
+    applied::{ZoneSyncState, ZoneSyncStateList},
     in_effect::PropagationStatus,
 };
 use ursa_model::{
@@ -105,7 +105,7 @@ pub fn have_refused<'a>(proxies: impl Iterator<Item = &'a str>) -> Option<CheckF
 }
 
 /// Checks that the connected zones have stored the newest revision.
-pub fn changes(applied: &ZonesApplied) -> Vec<CheckFinding> {
+pub fn changes(applied: &ZoneSyncStateList) -> Vec<CheckFinding> {
     let online = applied.zones.iter().filter(|zone| zone.online && zone.reports);
     let (behind, current): (Vec<&ZoneSyncState>, Vec<&ZoneSyncState>) = online.partition(|zone| !zone.applied);
     if behind.is_empty() {

@@ -6,21 +6,21 @@ use ursa_model::{
     Kind, Resource, ResourceOrigin,
     kind::secret::{self, GLOBAL_ONLY, PRIVATE_KEY, Secret, is_withheld},
 };
-use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
+use ursa_pki::token::{TokenSecretFamily, stored::TokenSecretPurpose};
 use ursa_state::ResourceCatalog;
 
 use crate::{CheckFinding, CheckStatus, IncidentEvidence, finding::named_zones, health};
 
 /// The zones that need the private half of the global's key of proxy tokens.
 #[derive(Debug, Default)]
-pub struct OlderZones {
+pub struct ZonesNeedingPrivateKey {
     /// Kuma reads the private key even to verify a token. Source: Kuma, `GetPublicKey` in `pkg/core/tokens/signing_key_accessor.go`.
     pub kuma: Vec<String>,
     /// Ursa 0.5 and earlier verify with the public half, but have no key of their own.
     pub ursa: Vec<String>,
 }
 
-impl OlderZones {
+impl ZonesNeedingPrivateKey {
     /// Finds the zones by what they announced at their last connection.
     pub fn of(catalog: &ResourceCatalog) -> Self {
         let mut older = Self::default();
@@ -44,7 +44,7 @@ impl OlderZones {
 /// Returns the number of a Secret that holds a key of proxy tokens.
 fn serial(secret: &Resource) -> Option<u64> {
     match TokenSecretFamily::dataplane(secret.mesh()).purpose(secret.name())? {
-        SecretPurpose::Key { serial, .. } => Some(serial),
+        TokenSecretPurpose::Key { serial, .. } => Some(serial),
         _ => None,
     }
 }
@@ -54,7 +54,7 @@ pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     if evidence.here.is_some() {
         return Vec::new();
     }
-    let (mut secrets, older) = (evidence.list(Kind::Secret), OlderZones::of(&evidence.catalog));
+    let (mut secrets, older) = (evidence.list(Kind::Secret), ZonesNeedingPrivateKey::of(&evidence.catalog));
     secrets.retain(|secret| serial(secret).is_some());
     secrets.sort_by_cached_key(|secret| serial(secret));
     let mut meshes = BTreeMap::<&str, Vec<Option<&str>>>::new();
@@ -72,7 +72,7 @@ pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
 }
 
 /// Checks one mesh. `keys` has the label `ursa.io/private-key` of each of its keys, oldest first.
-fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &OlderZones) -> Vec<CheckFinding> {
+fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &ZonesNeedingPrivateKey) -> Vec<CheckFinding> {
     let command = |flag: &str| format!("`ursactl token rotate-key dataplane --mesh {mesh} --{flag}`");
     let newest = keys.last().copied().flatten();
     let moving = format!("{}; existing tokens stay valid", command("per-zone"));
@@ -150,12 +150,12 @@ mod tests {
     #[test]
     fn each_signing_key_state_gets_its_own_advice() {
         let (own, shared) = (Some(GLOBAL_ONLY), Some(secret::SHARED));
-        let none = OlderZones::default();
-        let kuma = OlderZones {
+        let none = ZonesNeedingPrivateKey::default();
+        let kuma = ZonesNeedingPrivateKey {
             kuma: vec!["west".into()],
             ursa: Vec::new(),
         };
-        let ursa = OlderZones {
+        let ursa = ZonesNeedingPrivateKey {
             kuma: Vec::new(),
             ursa: vec!["west".into()],
         };

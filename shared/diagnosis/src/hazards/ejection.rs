@@ -13,7 +13,7 @@ use ursa_model::{
     },
     labels::DISPLAY_NAME,
 };
-use ursa_policy::{ParsedPolicy, ServiceDestination, policy::ToItem};
+use ursa_policy::{ParsedPolicy, ServiceDestination, policy::OutboundPolicyItem};
 
 use super::{MAX_FINDINGS, effect::active, survey::MeshCheckCache};
 use crate::{CheckFinding, CheckStatus, listed};
@@ -27,7 +27,7 @@ pub(super) fn without_effect(resource: &Resource, survey: &MeshCheckCache) -> Ve
     let Some(policy) = (resource.kind() == Kind::MeshCircuitBreaker).then(|| active(resource)).flatten() else {
         return Vec::new();
     };
-    let of_item = |(index, item): (usize, &ToItem)| {
+    let of_item = |(index, item): (usize, &OutboundPolicyItem)| {
         item.conf.get("outlierDetection")?;
         let (what, advice) = obstacle(
             &MergedDetection::new(&policy, &item.target, &item.conf, survey),

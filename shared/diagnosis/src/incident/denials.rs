@@ -10,7 +10,7 @@ use ursa_traffic::{
     intercepted::{FEATURE, InterceptedRequests},
 };
 
-use crate::{IncidentEvidence, caller, health::insight_of, why::MeshState};
+use crate::{IncidentEvidence, caller, health::insight_of, why::MeshDiagnosisState};
 
 /// An intercepted request explains the denials that callers report up to this many seconds later.
 const REPORTED_WITHIN: u64 = 90;
@@ -18,7 +18,7 @@ const REPORTED_WITHIN: u64 = 90;
 const DENIALS_PER_REQUEST: u64 = 4;
 
 /// Whether the proxies on the way are known to have passed on most of the denied requests of each of an alarm's callers.
-pub(super) fn are_by_application(alarm: &TrafficAlarm, state: &MeshState<'_>, evidence: &IncidentEvidence) -> bool {
+pub(super) fn are_by_application(alarm: &TrafficAlarm, state: &MeshDiagnosisState<'_>, evidence: &IncidentEvidence) -> bool {
     let proxies = || state.proxies.iter().map(|proxy| &*proxy.resource);
     let at_port = |port: &CalledServicePort| {
         let services = state.port_of(port)?.destination.members();

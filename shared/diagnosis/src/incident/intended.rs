@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::ResourceKey;
-use ursa_rollout::refusals::{IntendedRefusal, RefusalJudge};
+use ursa_rollout::refusals::{DenialClassifier, IntendedDenialReason};
 use ursa_state::StoreView;
 use ursa_traffic::{
     DegradationReport, TrafficWindow,
@@ -15,7 +15,7 @@ use super::{IncidentCauseKind, ROOT_LATER, TrafficIncident};
 use crate::{IncidentEvidence, listed, services::ServiceHealth};
 
 /// Returns the evidence without the intended refusals, and a notice for each reason and service.
-pub(super) fn separate(evidence: &IncidentEvidence, judge: &RefusalJudge) -> (IncidentEvidence, Vec<TrafficIncident>) {
+pub(super) fn separate(evidence: &IncidentEvidence, judge: &DenialClassifier) -> (IncidentEvidence, Vec<TrafficIncident>) {
     let (mut rest, mut notices) = (evidence.clone(), Vec::new());
     for (refusal, edges) in judge.take_intended(&mut rest.findings) {
         let alarms = alarms_of(edges).into_iter();
@@ -46,12 +46,12 @@ fn alarms_of(edges: Vec<DegradedEdge>) -> Vec<TrafficAlarm> {
     by_service.into_values().collect()
 }
 
-fn notice(mut alarm: TrafficAlarm, refusal: &IntendedRefusal, view: &StoreView) -> TrafficIncident {
+fn notice(mut alarm: TrafficAlarm, refusal: &IntendedDenialReason, view: &StoreView) -> TrafficIncident {
     alarm.certain = false;
     let callers = listed(BTreeSet::from_iter(alarm.edges.iter().map(|edge| edge.from.to_string())));
     let mut incident = TrafficIncident::new(alarm);
     let (verb, reason, advice) = match refusal {
-        IntendedRefusal::Denial {
+        IntendedDenialReason::Denial {
             policy,
             revision,
             is_lifted,
@@ -71,7 +71,7 @@ fn notice(mut alarm: TrafficAlarm, refusal: &IntendedRefusal, view: &StoreView) 
             };
             ("are denied", format!("MeshTrafficPermission {name}{by} {verb}"), advice.to_owned())
         }
-        IntendedRefusal::Stranger => (
+        IntendedDenialReason::Stranger => (
             "are not allowed",
             "No MeshTrafficPermission lets them in, and none of them has ever worked".to_owned(),
             format!("If they should work, use `ursactl allow`. {}", incident.why_command()),

@@ -17,7 +17,7 @@ use crate::{
     inspect,
     services::ServiceHealth,
     why::{
-        MeshState,
+        MeshDiagnosisState,
         authorizers::{self, Asked},
         calls, is_let_in,
     },
@@ -37,7 +37,7 @@ const MAX_CHECKED: usize = 32;
 pub(super) struct Paths<'a> {
     evidence: &'a IncidentEvidence,
     mesh: &'a str,
-    state: OnceCell<MeshState<'a>>,
+    state: OnceCell<MeshDiagnosisState<'a>>,
     /// The proxies by workload. Ingresses and egresses are under the empty name.
     by_workload: OnceCell<BTreeMap<String, Vec<Arc<ParsedResource<Dataplane>>>>>,
     survey: OnceCell<MeshCheckCache>,
@@ -65,9 +65,10 @@ impl<'a> Paths<'a> {
         meshes.into_iter().map(|mesh| (mesh, new(mesh))).collect()
     }
 
-    fn state(&self) -> &MeshState<'a> {
+    fn state(&self) -> &MeshDiagnosisState<'a> {
         let IncidentEvidence { catalog, here, now, .. } = self.evidence;
-        self.state.get_or_init(|| MeshState::new(catalog, self.mesh, here.as_deref(), *now))
+        self.state
+            .get_or_init(|| MeshDiagnosisState::new(catalog, self.mesh, here.as_deref(), *now))
     }
 
     /// Whether an alarm has only calls within a zone to ports that no service lists. Such calls go to the addresses of single Pods.

@@ -9,7 +9,7 @@ use ursa_state::WriteOp;
 use ursa_traffic::{
     CallCounts, DegradationReport, TrafficWindow,
     cause::{ChangeId, ChangedEdgeCounts},
-    detector::{EdgeHealth, EdgeTrouble, TroubleLevel},
+    detector::{AnomalyLevel, EdgeAnomaly, EdgeHealth},
     findings::{ChangeImpact, DegradedEdge, FailingEdge},
 };
 
@@ -41,9 +41,9 @@ fn outage(mesh: &Mesh, unchanged: u64, kind: AlarmKind, reason: Reason) -> Incid
         } = 600;
         counts.add_reason(reason, 600);
     }
-    let trouble = EdgeTrouble {
+    let trouble = EdgeAnomaly {
         kind,
-        level: TroubleLevel::Alarm,
+        level: AnomalyLevel::Alarm,
         since,
         usual: 0.0,
         measured: None,
@@ -532,7 +532,7 @@ fn alarm_lost_by_its_zone_is_not_resolved_by_unrelated_evidence() {
         service: edge.to.without_port(),
         kind: AlarmKind::Failed,
         at: SECONDS + 600,
-        proof: Some(HealthProof::Calls(9)),
+        proof: Some(HealthEvidence::Calls(9)),
     });
     let mut is_over = |remembers_since: u64, ports: [&str; 2], requests: u64| {
         let flows = ports.map(|port| {

@@ -23,7 +23,7 @@ use super::{FOR_OUTSIDE, UNLOCKED, callee, policy};
 use crate::{
     connected::ServiceProxyIndex,
     why::{
-        MeshState, member_port,
+        MeshDiagnosisState, member_port,
         targets::{self, Split},
     },
 };
@@ -48,7 +48,7 @@ pub(super) struct EnforcementPoint {
 
 /// The enforcement points of a mesh that have received calls.
 pub(super) struct Entrances<'a> {
-    pub(super) state: &'a MeshState<'a>,
+    pub(super) state: &'a MeshDiagnosisState<'a>,
     behind: ServiceProxyIndex<'a>,
     /// The proxies by their stored name.
     proxies: BTreeMap<&'a str, &'a Arc<ParsedResource<Dataplane>>>,
@@ -61,7 +61,7 @@ pub(super) struct Entrances<'a> {
 }
 
 impl<'a> Entrances<'a> {
-    pub(super) fn new(state: &'a MeshState<'a>) -> Self {
+    pub(super) fn new(state: &'a MeshDiagnosisState<'a>) -> Self {
         let services = state.catalog.list_in(Kind::MeshService, state.mesh);
         let (mut headless, mut releases) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for destination in state.picture.destinations.iter() {
@@ -287,7 +287,7 @@ impl EnforcementPoint {
     }
 
     /// Builds the MeshTLS that lets callers without a sidecar into this port.
-    pub(super) fn permissive(&self, state: &MeshState<'_>, port: &CalledServicePort) -> Option<Value> {
+    pub(super) fn permissive(&self, state: &MeshDiagnosisState<'_>, port: &CalledServicePort) -> Option<Value> {
         let spec = json!({"targetRef": self.target()?, "rules": [{"default": {"mode": "Permissive"}}]});
         let mut resource = policy(state, Kind::MeshTLS, port, spec);
         resource["labels"][UNLOCKED] = json!(FOR_OUTSIDE);

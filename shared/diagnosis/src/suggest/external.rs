@@ -11,17 +11,17 @@ use ursa_model::{
 use ursa_traffic::{
     CalledServicePort, CallingWorkload,
     ledger::EdgeTraffic,
-    outside::{self, MAX_ADDRESSES, MAX_HOSTS, OutsideHost},
+    outside::{self, MAX_ADDRESSES, MAX_HOSTS, PassthroughHostTraffic},
 };
 
 use super::{PolicySuggestion, PolicySuggestions, policy};
 use crate::{
     evidence,
-    why::{MeshState, has_address},
+    why::{MeshDiagnosisState, has_address},
 };
 
 /// Suggests one allow-list for each workload. Lists the hosts that it leaves out in `skipped`, with the reason.
-pub fn external(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+pub fn external(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let proxies = BTreeMap::from_iter(state.proxies.iter().map(|proxy| (evidence::caller(&proxy.resource), proxy)));
     let allowed_for = |workload: &CallingWorkload| {
         let matched = state.picture.matched(proxies.get(workload)?);
@@ -30,7 +30,7 @@ pub fn external(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestio
     let mut found = PolicySuggestions::default();
     for EdgeTraffic { edge, counts, .. } in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
         let title = format!("{} in {}", edge.from, edge.from.zone);
-        if counts.hosts.is_empty() || counts.hosts.iter().any(OutsideHost::is_others) {
+        if counts.hosts.is_empty() || counts.hosts.iter().any(PassthroughHostTraffic::is_others) {
             found.skipped.push(match counts.hosts.is_empty() {
                 true => format!("{title}: its proxies report no hosts; restart them with this release"),
                 false => format!("{title}: it has called more than {MAX_HOSTS} hosts, so a list would break some calls"),
@@ -41,7 +41,10 @@ pub fn external(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestio
             Vec::new(),
             vec![format!("{title} may then call only these hosts outside of the mesh:")],
         );
-        let has_http = counts.hosts.iter().any(|host| host.protocol == outside::OutsideProtocol::Http);
+        let has_http = counts
+            .hosts
+            .iter()
+            .any(|host| host.protocol == outside::DetectedPassthroughProtocol::Http);
         let allowed = has_http.then(|| allowed_for(&edge.from)).flatten().unwrap_or_default();
         for host in &counts.hosts {
             match matches_of(host, &allowed) {
@@ -71,7 +74,7 @@ pub fn external(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestio
 }
 
 /// Returns the matches that allow a host, with a remark for the user, or the reason to allow none. `allowed` has the workload's present matches.
-fn matches_of(host: &OutsideHost, allowed: &[PassthroughMatch]) -> Result<(Vec<PassthroughMatch>, &'static str), &'static str> {
+fn matches_of(host: &PassthroughHostTraffic, allowed: &[PassthroughMatch]) -> Result<(Vec<PassthroughMatch>, &'static str), &'static str> {
     if host.blocked > 0 && host.blocked == host.connections {
         return Err("the sidecar has blocked all these connections");
     }
@@ -97,7 +100,7 @@ fn matches_of(host: &OutsideHost, allowed: &[PassthroughMatch]) -> Result<(Vec<P
     let may_be_completed = host.host.contains(".svc.") || [".local", ".internal"].iter().any(|end| host.host.ends_with(end));
     Ok(match (host.protocol, host.port) {
         // Envoy takes each such connection, and then judges the host of each request. So only the present matches say what has passed.
-        (outside::OutsideProtocol::Http, _) => {
+        (outside::DetectedPassthroughProtocol::Http, _) => {
             let has_name = |one: &PassthroughMatch| {
                 one.value
                     .strip_prefix('*')
@@ -120,7 +123,7 @@ fn matches_of(host: &OutsideHost, allowed: &[PassthroughMatch]) -> Result<(Vec<P
         }
         _ if host.pod().is_some() => (by_address(), "; A POD'S ADDRESS CHANGES: declare the port in the Pod instead"),
         _ if is_address => (by_address(), "; the sidecar saw no name for this address"),
-        (outside::OutsideProtocol::Tls, _) => (by_name(PassthroughProtocol::Tls), ""),
+        (outside::DetectedPassthroughProtocol::Tls, _) => (by_name(PassthroughProtocol::Tls), ""),
         (_, 443 | 8443) if !may_be_completed => (by_name(PassthroughProtocol::Tls), "; TLS is a guess from the port"),
         (_, 80) if !may_be_completed => (by_name(PassthroughProtocol::Http), "; HTTP is a guess from the port"),
         _ if host.addresses.len() >= MAX_ADDRESSES => (by_address(), "; IT HAS MORE ADDRESSES THAN THESE: allow its network instead"),
@@ -132,7 +135,7 @@ fn matches_of(host: &OutsideHost, allowed: &[PassthroughMatch]) -> Result<(Vec<P
 }
 
 fn of_workload(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     CallingWorkload { zone, namespace, workload }: &CallingWorkload,
     matches: &[PassthroughMatch],
 ) -> serde_json::Value {
@@ -169,7 +172,7 @@ mod tests {
             protocol: PassthroughProtocol::Http,
         }];
         let suggested = |host: &str, port, protocol, blocked| {
-            let host = OutsideHost {
+            let host = PassthroughHostTraffic {
                 host: host.to_owned(),
                 port,
                 protocol,
@@ -183,7 +186,10 @@ mod tests {
                 |(all, _)| format!("{} {}", all[0].value, all[0].protocol.as_str()),
             )
         };
-        let (unknown, http) = (outside::OutsideProtocol::Unknown, outside::OutsideProtocol::Http);
+        let (unknown, http) = (
+            outside::DetectedPassthroughProtocol::Unknown,
+            outside::DetectedPassthroughProtocol::Http,
+        );
         assert_eq!(suggested("api.example.com", 443, unknown, 1), "api.example.com tls");
         assert_eq!(suggested("api.example.com", 443, unknown, 2), "");
         assert_eq!(suggested("db.example.com", 5432, unknown, 0), "192.0.2.1 tcp");

@@ -7,7 +7,7 @@ use ursa_model::{Kind, Kri, hash::hashed};
 use ursa_policy::DestinationPort;
 use ursa_traffic::{CalledServicePort, TrafficEdge, picture::MissingZone};
 
-use crate::{evidence::callee, why::MeshState};
+use crate::{evidence::callee, why::MeshDiagnosisState};
 
 mod enforcement;
 mod external;
@@ -22,7 +22,7 @@ mod timeouts;
 use crate::hazards::FOR_OUTSIDE;
 pub use crate::hazards::UNLOCKED;
 pub use external::external;
-pub use namespaces::{NamespaceSurvey, SurveyedPort};
+pub use namespaces::{NamespaceSurvey, NamespaceSurveyPort};
 pub use outside::for_pair;
 pub use permissions::permissions;
 pub use reachable::reachable_backends;
@@ -91,7 +91,7 @@ pub struct UnusedRule {
 }
 
 /// Returns the service port that the calls of an `TrafficEdge` go to, or `None` if that port no longer exists.
-fn called<'a>(state: &'a MeshState<'_>, TrafficEdge { mesh, to, .. }: &TrafficEdge) -> Option<DestinationPort<'a>> {
+fn called<'a>(state: &'a MeshDiagnosisState<'_>, TrafficEdge { mesh, to, .. }: &TrafficEdge) -> Option<DestinationPort<'a>> {
     state.picture.destinations.port(&Kri {
         short: to.kind.parse::<Kind>().ok()?.descriptor().short.into(),
         mesh: mesh.clone(),
@@ -103,7 +103,7 @@ fn called<'a>(state: &'a MeshState<'_>, TrafficEdge { mesh, to, .. }: &TrafficEd
 }
 
 /// Builds a suggested policy for a port. Its name is stable and unique per port, so a later suggestion replaces an earlier one.
-fn policy(state: &MeshState<'_>, kind: Kind, about: &CalledServicePort, spec: Value) -> Value {
+fn policy(state: &MeshDiagnosisState<'_>, kind: Kind, about: &CalledServicePort, spec: Value) -> Value {
     let CalledServicePort {
         kind: of,
         zone,

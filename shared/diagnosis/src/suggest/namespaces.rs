@@ -21,7 +21,7 @@ use super::{
     UNLOCKED, called, callee,
     enforcement::{EnforcementPoint, Entrances},
 };
-use crate::why::{MeshState, is_permissive, targets};
+use crate::why::{MeshDiagnosisState, is_permissive, targets};
 
 /// The ports and workloads of one namespace in one zone.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -29,7 +29,7 @@ use crate::why::{MeshState, is_permissive, targets};
 pub struct NamespaceSurvey {
     pub zone: String,
     pub namespace: String,
-    pub ports: Vec<SurveyedPort>,
+    pub ports: Vec<NamespaceSurveyPort>,
     /// The workloads that have a Pod with a sidecar now.
     pub workloads: BTreeSet<String>,
     /// The workloads that have called a service of this namespace, in any zone.
@@ -39,7 +39,8 @@ pub struct NamespaceSurvey {
 /// A port of a Service, or one that only a Pod declares.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct SurveyedPort {
+#[schemars(rename = "SurveyedPort")]
+pub struct NamespaceSurveyPort {
     pub port: CalledServicePort,
     pub number: u32,
     /// The workload behind the port. It is empty without a proxy.
@@ -100,7 +101,7 @@ pub(super) fn survey(entrances: &Entrances<'_>, flows: &[EdgeTraffic], suggested
         let all = points.get(scope).map_or(&[][..], Vec::as_slice);
         for (name, number, point) in all {
             let first = point.proxies.first().map(|(proxy, section)| survey.inbound(proxy, section, all));
-            own.ports.push(SurveyedPort {
+            own.ports.push(NamespaceSurveyPort {
                 permissive: point.permissive(state, name),
                 port: name.clone(),
                 number: *number,
@@ -118,7 +119,7 @@ pub(super) fn survey(entrances: &Entrances<'_>, flows: &[EdgeTraffic], suggested
         }
         let all = points.get(&scope(&proxy.resource)).map_or(&[][..], Vec::as_slice);
         for inbound in proxy.spec.networking.inbound.iter().filter(|inbound| inbound.is_ignored()) {
-            own.ports.push(SurveyedPort {
+            own.ports.push(NamespaceSurveyPort {
                 port: CalledServicePort {
                     kind: Kind::Dataplane.name().to_owned(),
                     zone: own.zone.clone(),
@@ -148,7 +149,7 @@ fn namespace(resource: &Resource) -> &str {
 }
 
 struct Survey<'a> {
-    state: &'a MeshState<'a>,
+    state: &'a MeshDiagnosisState<'a>,
     suggested: &'a [&'a EnforcementPoint],
     /// The policies that `ursactl lock` may delete.
     temporary: BTreeSet<(Kind, &'a str)>,
@@ -161,7 +162,7 @@ impl Survey<'_> {
         proxy: &ParsedResource<Dataplane>,
         section: &str,
         services: &[(CalledServicePort, u32, EnforcementPoint)],
-    ) -> SurveyedPort {
+    ) -> NamespaceSurveyPort {
         let served = proxy.spec.networking.inbound.iter().filter(|inbound| !inbound.is_ignored());
         let served = Vec::from_iter(served.map(|inbound| inbound.section()));
         let selecting = |sections: &[String]| {
@@ -178,7 +179,7 @@ impl Survey<'_> {
         };
         let mut permissions = lasting(Kind::MeshTrafficPermission).filter_map(|rule| rule.conf::<PermissionConf>());
         let modes = lasting(Kind::MeshTLS).filter_map(|rule| rule.conf::<mesh_tls::TlsConf>()?.mode);
-        SurveyedPort {
+        NamespaceSurveyPort {
             workload: proxy.resource.reported_workload().to_owned(),
             follows: selecting(&[section.to_owned()]),
             service_ports: selecting(&served),
@@ -186,7 +187,7 @@ impl Survey<'_> {
                 || permissions.any(|conf| !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty()),
             is_open: modes.last() == Some(MtlsMode::Permissive),
             is_strict: !is_permissive(&matched, section),
-            ..SurveyedPort::default()
+            ..NamespaceSurveyPort::default()
         }
     }
 }

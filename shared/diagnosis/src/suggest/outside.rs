@@ -9,14 +9,14 @@ use super::{UNLOCKED, callee, enforcement::Entrances};
 use crate::{
     hidden_zones, listed,
     why::{
-        MeshState,
-        pair::{CallerServicePair, PairPermissions, ServiceName},
+        MeshDiagnosisState,
+        pair::{CallerServicePair, CallerServicePermissions, ServiceName},
         targets,
     },
 };
 
 /// Returns the policies for `ursactl allow` or `deny`. The caller `outside` means all without a sidecar, unless a workload has that name.
-pub fn for_pair(pair: &CallerServicePair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+pub fn for_pair(pair: &CallerServicePair, state: &MeshDiagnosisState<'_>) -> Result<CallerServicePermissions, String> {
     let mut workloads = state.proxies.iter().map(|proxy| proxy.resource.reported_workload());
     match pair.caller == OUTSIDE && !pair.not_running && !workloads.any(|workload| workload == OUTSIDE) {
         true => open_ports(pair, state),
@@ -25,13 +25,13 @@ pub fn for_pair(pair: &CallerServicePair, state: &MeshState<'_>) -> Result<PairP
 }
 
 /// Returns one policy for each port in each zone. They lack the label [`UNLOCKED`], so `ursactl lock` keeps them.
-fn open_ports(pair: &CallerServicePair, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+fn open_ports(pair: &CallerServicePair, state: &MeshDiagnosisState<'_>) -> Result<CallerServicePermissions, String> {
     if pair.service.is_empty() {
         return Err("callers without a sidecar have no identity to deny: `ursactl lock` closes the ports that are open to them".to_owned());
     }
     let (named, entrances) = (ServiceName::read(state, &pair.service)?, Entrances::new(state));
     let hidden = hidden_zones::of_mesh(state.catalog, state.mesh);
-    let (mut found, mut zones, mut unlisted) = (PairPermissions::default(), BTreeSet::new(), BTreeSet::new());
+    let (mut found, mut zones, mut unlisted) = (CallerServicePermissions::default(), BTreeSet::new(), BTreeSet::new());
     for service in named.services(state).filter(|service| !targets::is_one_pod(service)) {
         for port in service.spec.ports.iter().filter(|port| named.has_port(port)) {
             let name = callee(service.kri().with_section(port.section()));

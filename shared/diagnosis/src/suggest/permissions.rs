@@ -22,13 +22,13 @@ use super::{
 };
 use crate::{
     inspect::selected,
-    why::{MeshState, allows, is_about},
+    why::{MeshDiagnosisState, allows, is_about},
 };
 
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
-pub fn permissions(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+pub fn permissions(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let mut entrances = Entrances::new(state);
     let mut skipped = BTreeMap::new();
     for flow in flows {
@@ -88,14 +88,19 @@ fn note(port: &CalledServicePort, calls: u64, callers: &str) -> String {
 
 impl EnforcementPoint {
     /// Suggests the MeshTLS that this port needs, if it has callers without a sidecar.
-    fn keep_open(&self, state: &MeshState<'_>, port: &CalledServicePort) -> Option<PolicySuggestion> {
+    fn keep_open(&self, state: &MeshDiagnosisState<'_>, port: &CalledServicePort) -> Option<PolicySuggestion> {
         Some(PolicySuggestion {
             notes: vec![note(port, self.outside?, "callers without a sidecar")],
             resource: self.permissive(state, port)?,
         })
     }
 
-    fn suggest(&self, state: &MeshState<'_>, port: &CalledServicePort, skipped: &mut BTreeMap<String, String>) -> Option<PolicySuggestion> {
+    fn suggest(
+        &self,
+        state: &MeshDiagnosisState<'_>,
+        port: &CalledServicePort,
+        skipped: &mut BTreeMap<String, String>,
+    ) -> Option<PolicySuggestion> {
         let Some(target) = self.target().filter(|_| !self.proxies.is_empty()) else {
             let reason = match state.knows_proxies_of(&port.zone) {
                 true => format!("{port} has no proxy now: start one, and ask again"),
@@ -144,7 +149,7 @@ impl EnforcementPoint {
 }
 
 /// Finds the allow entries in existing permissions that matched no observed call.
-fn unused(state: &MeshState<'_>, entrances: &BTreeMap<CalledServicePort, EnforcementPoint>) -> Vec<UnusedRule> {
+fn unused(state: &MeshDiagnosisState<'_>, entrances: &BTreeMap<CalledServicePort, EnforcementPoint>) -> Vec<UnusedRule> {
     let mut by_id: BTreeMap<&str, Vec<(&str, &EnforcementPoint)>> = BTreeMap::new();
     for entrance in entrances.values() {
         for (id, sni) in entrance.callers.keys() {

@@ -13,9 +13,9 @@ use ursa_policy::{ParsedResource, resolve_backend};
 use ursa_traffic::{CallingWorkload, ledger::EdgeTraffic};
 
 use super::{PolicySuggestion, PolicySuggestions, called};
-use crate::{evidence, why::MeshState};
+use crate::{evidence, why::MeshDiagnosisState};
 
-pub fn reachable_backends(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+pub fn reachable_backends(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let mut calls: BTreeMap<&CallingWorkload, BTreeSet<Kri>> = BTreeMap::new();
     for flow in flows {
         let service = called(state, &flow.edge).map(|port| port.destination.kri());
@@ -54,7 +54,7 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> Polic
 
 /// Returns the services that have a route to one of `services`. The traffic statistics show only the route's backend, but the proxy must
 /// also be able to reach the service that the application originally called.
-fn routed_to(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
+fn routed_to(state: &MeshDiagnosisState<'_>, proxy: &ParsedResource<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
     let (matched, destinations) = (state.picture.matched(proxy), &state.picture.destinations);
     let tables = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.outbound.get(&kind));
     let mut found = Vec::new();

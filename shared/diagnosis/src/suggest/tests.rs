@@ -6,7 +6,7 @@ use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic, outside};
 
 use super::{PolicySuggestions, external, permissions, timeouts};
 use crate::why::{
-    MeshState,
+    MeshDiagnosisState,
     tests::{FRONTEND, Mesh, NOW, labels, permission},
 };
 
@@ -33,9 +33,13 @@ fn flow(id: &str, to: CalledServicePort, requests: u64) -> EdgeTraffic {
 }
 
 /// Computes suggestions, and asserts that each is a valid resource.
-fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[EdgeTraffic]) -> PolicySuggestions, flows: &[EdgeTraffic]) -> PolicySuggestions {
+fn suggested(
+    mesh: &Mesh,
+    suggest: fn(&MeshDiagnosisState<'_>, &[EdgeTraffic]) -> PolicySuggestions,
+    flows: &[EdgeTraffic],
+) -> PolicySuggestions {
     let catalog = mesh.catalog();
-    let found = suggest(&MeshState::new(&catalog, "default", None, NOW), flows);
+    let found = suggest(&MeshDiagnosisState::new(&catalog, "default", None, NOW), flows);
     for item in &found.items {
         let kind: Kind = item.resource["type"].as_str().unwrap().parse().unwrap();
         let written = kind
@@ -183,7 +187,7 @@ fn suggested_timeout_needs_enough_responses_and_has_headroom() {
 #[test]
 fn suggested_policy_names_are_bounded_and_unique_per_port() {
     let catalog = Mesh::new().catalog();
-    let state = MeshState::new(&catalog, "default", None, NOW);
+    let state = MeshDiagnosisState::new(&catalog, "default", None, NOW);
     let name = |name: &str, port: &str| {
         let about = CalledServicePort {
             name: name.to_owned(),
@@ -216,12 +220,12 @@ fn suggested_passthrough_has_only_the_workloads_own_hosts() {
     calls
         .counts
         .hosts
-        .extend(["a.example.com", "b.example.com"].map(|host| outside::OutsideHost {
+        .extend(["a.example.com", "b.example.com"].map(|host| outside::PassthroughHostTraffic {
             host: host.to_owned(),
             port: 80,
-            protocol: outside::OutsideProtocol::Http,
+            protocol: outside::DetectedPassthroughProtocol::Http,
             connections: 1,
-            ..outside::OutsideHost::default()
+            ..outside::PassthroughHostTraffic::default()
         }));
     let found = suggested(&mesh, external, &[calls]);
     assert_eq!(

@@ -8,7 +8,7 @@ use ursa_model::{Kind, labels};
 use ursa_traffic::{CallCounts, CalledServicePort, ledger::EdgeTraffic};
 
 use super::{PolicySuggestion, PolicySuggestions, called, policy};
-use crate::why::MeshState;
+use crate::why::MeshDiagnosisState;
 
 /// Minimum number of responses needed to measure the 99.9th percentile.
 const ENOUGH: u64 = 1000;
@@ -17,7 +17,7 @@ const MARGIN: f64 = 3.0;
 /// The timeouts that may be suggested, in seconds. A timeout below one second would cut off requests whenever a machine is briefly busy.
 const TIMEOUTS: [u32; 12] = [1, 2, 3, 5, 10, 15, 30, 60, 120, 300, 600, 1800];
 
-pub fn timeouts(state: &MeshState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
+pub fn timeouts(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let mut ports: BTreeMap<&CalledServicePort, CallCounts> = BTreeMap::new();
     for flow in flows
         .iter()

@@ -9,7 +9,7 @@ use crate::CheckStatus;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "Outcome")]
-pub enum CallPrognosis {
+pub enum PredictedCallOutcome {
     /// Nothing that was checked speaks against the call.
     Works,
     /// Some calls work and others fail: by their path, their zone, their rate or by chance.
@@ -29,7 +29,7 @@ pub struct ExplanationBody {
     /// No step has failed. `outcome` says more.
     pub works: bool,
     #[serde(default)]
-    pub outcome: CallPrognosis,
+    pub outcome: PredictedCallOutcome,
     /// The outcome and its reason, as one line. Empty in the answer of an earlier version.
     #[serde(default)]
     pub headline: String,
@@ -55,19 +55,22 @@ impl ExplanationBody {
     }
 }
 
-fn sum_up(steps: &[CallFinding]) -> (CallPrognosis, String) {
+fn sum_up(steps: &[CallFinding]) -> (PredictedCallOutcome, String) {
     let with = |verdict: CheckStatus| steps.iter().filter(move |step| step.verdict == verdict);
     // The first failed step says what to fix, and an alarm says what caused the failure.
     let causes = with(CheckStatus::Failed).enumerate();
     let causes = causes.filter(|(index, step)| *index == 0 || step.step == CallStep::Alarm);
     let causes: Vec<&str> = causes.map(|(_, step)| step.message.as_str()).collect();
     if !causes.is_empty() {
-        return (CallPrognosis::Fails, format!("The call does not work: {}", causes.join(". ")));
+        return (
+            PredictedCallOutcome::Fails,
+            format!("The call does not work: {}", causes.join(". ")),
+        );
     }
     let deciding = |verdict| with(verdict).filter(|step| step.decides);
     let not_known = |step: &CallFinding| {
         (
-            CallPrognosis::Unknown,
+            PredictedCallOutcome::Unknown,
             format!("It is not known whether the call works: {}", step.message),
         )
     };
@@ -76,7 +79,7 @@ fn sum_up(steps: &[CallFinding]) -> (CallPrognosis, String) {
         return not_known(step);
     }
     if let Some(step) = deciding(CheckStatus::Warning).next() {
-        return (CallPrognosis::MayFail, format!("The call may fail: {}", step.message));
+        return (PredictedCallOutcome::MayFail, format!("The call may fail: {}", step.message));
     }
     if let Some(step) = deciding(CheckStatus::Unknown).next() {
         return not_known(step);
@@ -88,5 +91,5 @@ fn sum_up(steps: &[CallFinding]) -> (CallPrognosis, String) {
         (.., Some(calls)) => format!("The call should work. {}", calls.message),
         _ => "The call should work.".to_owned(),
     };
-    (CallPrognosis::Works, headline)
+    (PredictedCallOutcome::Works, headline)
 }

@@ -10,11 +10,11 @@ use ursa_policy::ParsedResource;
 use ursa_traffic::TrafficEdge;
 
 use super::{
-    CallFinding, CallStep, ReceivingProxy, ZoneReports,
+    CallFinding, CallStep, ReceivingProxy, ZoneDiagnosisFacts,
     called::{ServingProxy, Target},
     follow::{Call, trace},
     guards,
-    mesh::{Connection, MeshState},
+    mesh::{Connection, MeshDiagnosisState},
     name,
     request::Request,
 };
@@ -59,11 +59,11 @@ pub(super) struct Obstacle {
 /// Returns a finding for each `externalAuth` with `failOpen` whose service refuses a proxy that asks it, for `ursactl check`. It follows one
 /// connected proxy of each workload.
 pub(crate) fn void_checks(evidence: &IncidentEvidence) -> Vec<crate::CheckFinding> {
-    let (meshes, reports, mut found) = (evidence.catalog.list(Kind::Mesh), ZoneReports::default(), Vec::new());
+    let (meshes, reports, mut found) = (evidence.catalog.list(Kind::Mesh), ZoneDiagnosisFacts::default(), Vec::new());
     let names = meshes.iter().map(|mesh| mesh.name());
     for mesh in names.filter(|name| evidence.mesh.as_deref().is_none_or(|wanted| wanted == *name)) {
         let survey = MeshCheckCache::new(&evidence.catalog, mesh);
-        let state = LazyCell::new(|| MeshState::new(&evidence.catalog, mesh, evidence.here.as_deref(), evidence.now));
+        let state = LazyCell::new(|| MeshDiagnosisState::new(&evidence.catalog, mesh, evidence.here.as_deref(), evidence.now));
         for (check, proxies) in hazards::failing_open(&survey) {
             let mut workloads = BTreeSet::new();
             let online = proxies.into_iter().filter(|proxy| state.connection(proxy) == Connection::Online);
@@ -95,7 +95,7 @@ pub(crate) struct Asked {
 }
 
 /// Follows the calls of an edge to the authorization services of the called port. Returns `None` if that port asks none.
-pub(crate) fn of_edge(state: &MeshState<'_>, survey: &MeshCheckCache, edge: &TrafficEdge) -> Option<Asked> {
+pub(crate) fn of_edge(state: &MeshDiagnosisState<'_>, survey: &MeshCheckCache, edge: &TrafficEdge) -> Option<Asked> {
     let (caller, backend) = state.ends_of(edge)?;
     let trail = trace(state, survey, caller, &backend);
     // The permission step reports a service that does not exist.
@@ -106,7 +106,7 @@ pub(crate) fn of_edge(state: &MeshState<'_>, survey: &MeshCheckCache, edge: &Tra
 }
 
 /// Returns the authorization services of the port that receives a call. The permission step reports those that do not exist.
-pub(super) fn of(state: &MeshState<'_>, survey: &MeshCheckCache, target: &Target<'_>, served: &ServingProxy) -> Vec<Authorizer> {
+pub(super) fn of(state: &MeshDiagnosisState<'_>, survey: &MeshCheckCache, target: &Target<'_>, served: &ServingProxy) -> Vec<Authorizer> {
     if !guards::is_http_at(target, served) {
         return Vec::new();
     }

@@ -7,9 +7,9 @@ use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
 use ursa_policy::ParsedResource;
 
 use super::{
-    CallFinding, CallStep, ZoneReports,
+    CallFinding, CallStep, ZoneDiagnosisFacts,
     called::{ServingProxy, Target},
-    mesh::{Connection, MeshState, listed},
+    mesh::{Connection, MeshDiagnosisState, listed},
 };
 use crate::{CheckStatus, hidden_zones};
 
@@ -18,8 +18,8 @@ const OF_CALLED: [CallStep; 3] = [CallStep::Permission, CallStep::Authorization,
 
 /// Adds the findings about the caller's configuration. It decides where the call goes, so every later step depends on it.
 pub(super) fn of_caller(
-    state: &MeshState<'_>,
-    reports: &ZoneReports,
+    state: &MeshDiagnosisState<'_>,
+    reports: &ZoneDiagnosisFacts,
     caller: &Arc<ParsedResource<Dataplane>>,
     findings: &mut Vec<CallFinding>,
 ) {
@@ -32,8 +32,8 @@ pub(super) fn of_caller(
 
 /// Adds the findings about the configuration of the called proxies, and of the ingresses and the relay in front of them.
 pub(super) fn of_target(
-    state: &MeshState<'_>,
-    reports: &ZoneReports,
+    state: &MeshDiagnosisState<'_>,
+    reports: &ZoneDiagnosisFacts,
     target: &Target<'_>,
     served: &[ServingProxy],
     findings: &mut Vec<CallFinding>,
@@ -59,8 +59,8 @@ pub(super) fn of_target(
 
 /// Returns a finding if some of these proxies do not run their newest configuration.
 fn lagging<'p>(
-    state: &MeshState<'_>,
-    reports: &ZoneReports,
+    state: &MeshDiagnosisState<'_>,
+    reports: &ZoneDiagnosisFacts,
     proxies: impl IntoIterator<Item = &'p Arc<ParsedResource<Dataplane>>>,
 ) -> Option<CallFinding> {
     let connected = proxies.into_iter().map(|proxy| &proxy.resource);
@@ -97,7 +97,7 @@ fn name_in_zone(proxy: &Resource) -> String {
 }
 
 /// Returns a finding if a MeshProxyPatch edits a proxy's configuration.
-fn patched(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>) -> Option<CallFinding> {
+fn patched(state: &MeshDiagnosisState<'_>, proxy: &ParsedResource<Dataplane>) -> Option<CallFinding> {
     let matched = state.matched(proxy);
     let names = listed(
         matched

@@ -7,17 +7,17 @@ use ursa_model::{ResourceKey, kind::mesh};
 use ursa_policy::{ParsedResource, callable, names_of_callable, resolve_outbound};
 
 use super::{
-    CallEndpoints, CallFinding, CallStep,
+    CallFinding, CallProxyPair, CallStep,
     called::Target,
     follow::Call,
-    mesh::{Connection, MeshState, listed},
+    mesh::{Connection, MeshDiagnosisState, listed},
     name::Found,
 };
 use crate::hidden_zones::{self, HiddenZone};
 
 /// Adds text to the finding of [`CallStep::Outbound`] if the caller's proxy loads destinations on demand. The text says either why the proxy
 /// has already loaded the service, or that it will load the service at the first call.
-pub fn add_loading(steps: &mut [CallFinding], ends: &CallEndpoints, loaded: &LoadedServices) {
+pub fn add_loading(steps: &mut [CallFinding], ends: &CallProxyPair, loaded: &LoadedServices) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
     let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
         Some(item) => format!("; its proxy has the service, because {}", item.cause.text()),
@@ -28,7 +28,7 @@ pub fn add_loading(steps: &mut [CallFinding], ends: &CallEndpoints, loaded: &Loa
 }
 
 /// Checks that the caller's proxy has an outbound for the service.
-pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<ParsedResource<Dataplane>>, found: &Found<'_>) -> CallFinding {
+pub(super) fn outbound(state: &MeshDiagnosisState<'_>, caller: &Arc<ParsedResource<Dataplane>>, found: &Found<'_>) -> CallFinding {
     let (name, networking) = (caller.resource.display_name(), &caller.spec.networking);
     let (kri, destinations) = (found.backend.kri(), &state.picture.destinations);
     if caller.spec.is_zone_proxy() {
@@ -137,7 +137,7 @@ pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<CallFindin
     })
 }
 
-fn online(state: &MeshState<'_>, proxies: &[Arc<ParsedResource<Dataplane>>]) -> bool {
+fn online(state: &MeshDiagnosisState<'_>, proxies: &[Arc<ParsedResource<Dataplane>>]) -> bool {
     proxies
         .iter()
         .any(|proxy| !matches!(state.connection(&proxy.resource), Connection::Offline(_)))

@@ -10,7 +10,7 @@ use ursa_model::{
         mesh_service::{MeshService, MeshServicePort, ServiceState, TargetPort, UnmeshedEndpoints},
     },
     labels::Labels,
-    proxy_faults::PortFault,
+    proxy_faults::InboundPortFault,
     service_labels::{ENDPOINT_OF, withholds},
 };
 use ursa_policy::{DestinationPort, ParsedResource};
@@ -18,7 +18,7 @@ use ursa_policy::{DestinationPort, ParsedResource};
 use super::{
     CallFinding, CallStep,
     caller::left,
-    mesh::{Connection, MeshState, listed},
+    mesh::{Connection, MeshDiagnosisState, listed},
     name,
 };
 use crate::proxy_faults;
@@ -64,7 +64,11 @@ pub(super) struct ServingProxy {
 }
 
 /// Returns the places to which the caller's proxy can send a call: an egress, or each MeshService behind the destination.
-pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, backend: &DestinationPort<'a>) -> Vec<Target<'a>> {
+pub(super) fn targets<'a>(
+    state: &MeshDiagnosisState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    backend: &DestinationPort<'a>,
+) -> Vec<Target<'a>> {
     let own = state.zone(&caller.resource);
     let destination = backend.destination;
     // Failover to other zones applies only to callers in the service's own zone. A call to a service in another zone goes only to that
@@ -108,7 +112,7 @@ pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &ParsedResource<Datapla
 }
 
 /// Returns the proxies that accept the call, and the problems of the others.
-pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<CallFinding>) {
+pub(super) fn proxies(state: &MeshDiagnosisState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<CallFinding>) {
     // Report no findings for a call that leaves the mesh, because `CallStep::Gateway` has already checked the egresses.
     if target.is_outside() {
         return (egresses(state, target), Vec::new());
@@ -156,7 +160,7 @@ fn without_sidecar(
 }
 
 /// Returns the proxies of a MeshService that accept the call, and the problems of the others.
-fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &MeshServicePort) -> (Vec<ServingProxy>, Vec<CallFinding>) {
+fn sidecars(state: &MeshDiagnosisState<'_>, target: &Target<'_>, port: &MeshServicePort) -> (Vec<ServingProxy>, Vec<CallFinding>) {
     let title = &target.title;
     if target.proxies.is_empty() {
         let wanted = target
@@ -203,7 +207,7 @@ fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &MeshServicePort) 
 
 type Connected<'p> = (&'p Arc<ParsedResource<Dataplane>>, Connection);
 
-fn connected(state: &MeshState<'_>, target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> CallFinding {
+fn connected(state: &MeshDiagnosisState<'_>, target: &Target<'_>, offline: &[Connected<'_>], present: &[Connected<'_>]) -> CallFinding {
     let (title, zone) = (&target.title, &target.zone);
     let names = listed(offline.iter().map(|(proxy, _)| proxy.resource.display_name()));
     let all = offline.len() + present.len();
@@ -289,7 +293,9 @@ fn ready(target: &Target<'_>, port: &MeshServicePort, proxies: &[&Arc<ParsedReso
     let mut first_fault = None;
     for proxy in proxies {
         let (name, inbound) = (proxy.resource.display_name(), inbound(proxy));
-        let fault = inbound.as_ref().and_then(|inbound| PortFault::of(&proxy.resource, inbound.port));
+        let fault = inbound
+            .as_ref()
+            .and_then(|inbound| InboundPortFault::of(&proxy.resource, inbound.port));
         first_fault = first_fault.or(fault.map(|fault| proxy_faults::describe(&proxy.resource, fault)));
         let is_withheld = target
             .member
@@ -336,7 +342,7 @@ fn ready(target: &Target<'_>, port: &MeshServicePort, proxies: &[&Arc<ParsedReso
     (served, finding)
 }
 
-fn egresses(state: &MeshState<'_>, target: &Target<'_>) -> Vec<ServingProxy> {
+fn egresses(state: &MeshDiagnosisState<'_>, target: &Target<'_>) -> Vec<ServingProxy> {
     let online = target
         .proxies
         .iter()

@@ -8,13 +8,13 @@ use ursa_policy::ParsedResource;
 
 use super::{
     CallFinding, CallStep, cut_off,
-    mesh::{Connection, MeshState, listed},
+    mesh::{Connection, MeshDiagnosisState, listed},
 };
 
 type Proxies = Vec<Arc<ParsedResource<Dataplane>>>;
 
 /// Finds the calling proxy by the name of a Dataplane, a workload or a service, optionally after `ZONE/`. Prefers a connected proxy.
-pub(super) fn find(state: &MeshState<'_>, caller: &str) -> (Option<Arc<ParsedResource<Dataplane>>>, CallFinding) {
+pub(super) fn find(state: &MeshDiagnosisState<'_>, caller: &str) -> (Option<Arc<ParsedResource<Dataplane>>>, CallFinding) {
     let (named_zone, name) = caller.split_once('/').map_or((None, caller), |(zone, name)| (Some(zone), name));
     let called = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
     // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
@@ -100,7 +100,7 @@ pub(super) fn left(since: Option<String>) -> String {
     since.map_or_else(|| ", and never was".to_owned(), |since| format!(" since {since}"))
 }
 
-fn of_service(state: &MeshState<'_>, name: &str) -> Proxies {
+fn of_service(state: &MeshDiagnosisState<'_>, name: &str) -> Proxies {
     let services = state.picture.destinations.iter().filter(|d| d.resource().display_name() == name);
     let members: Vec<_> = services.flat_map(|service| service.members()).collect();
     let is_member = |proxy: &&Arc<ParsedResource<Dataplane>>| {
@@ -110,7 +110,7 @@ fn of_service(state: &MeshState<'_>, name: &str) -> Proxies {
     state.proxies.iter().filter(is_member).cloned().collect()
 }
 
-fn missing(state: &MeshState<'_>, name: &str) -> CallFinding {
+fn missing(state: &MeshDiagnosisState<'_>, name: &str) -> CallFinding {
     let resources = || state.proxies.iter().map(|proxy| &proxy.resource);
     let workloads = resources().map(|proxy| proxy.reported_workload());
     let mut known: Vec<&str> = workloads.chain(resources().map(|proxy| proxy.display_name())).collect();

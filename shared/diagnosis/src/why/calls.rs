@@ -6,7 +6,7 @@ use ursa_rollout::{ActiveRollout, RolloutScope};
 use ursa_state::ResourceCatalog;
 use ursa_traffic::TrafficEdge;
 
-use super::{CallEndpoints, CallFinding, CallStep};
+use super::{CallFinding, CallProxyPair, CallStep};
 use crate::{evidence, listed};
 
 /// Returns the advice for a finding about a running rollout: the commands that show its status and abort it.
@@ -37,7 +37,7 @@ pub(crate) fn describe_rollout(rollout: &ActiveRollout) -> String {
 
 /// Returns a finding for each rollout whose changes already apply to the call. The other diagnosis steps evaluate the policies with these
 /// changes applied.
-pub(super) fn rollouts(catalog: &ResourceCatalog, ends: &CallEndpoints) -> Vec<CallFinding> {
+pub(super) fn rollouts(catalog: &ResourceCatalog, ends: &CallProxyPair) -> Vec<CallFinding> {
     let to_backend = |port: &Kri| TrafficEdge {
         to: evidence::callee(port.clone()),
         ..ends.edge.clone()

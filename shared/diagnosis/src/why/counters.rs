@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use ursa_traffic::{CallCounts, Reason};
 
-use super::{CallEndpoints, CallFinding, CallStep, ReceivingProxy};
+use super::{CallFinding, CallProxyPair, CallStep, ReceivingProxy};
 use crate::{evidence, listed};
 
 mod limits;
@@ -162,7 +162,7 @@ impl EnvoyCounters {
 /// Turns the counters of both sides into findings. `caller` has the caller's totals, and `minute` its calls of the last minute. `called` has
 /// the growth of the called proxy's counters between two readings, and is `None` if that proxy is not known.
 pub fn refusals(
-    ends: &CallEndpoints,
+    ends: &CallProxyPair,
     minute: &CallCounts,
     caller: &EnvoyCountersResult,
     called: Option<&EnvoyCountersResult>,

@@ -8,7 +8,7 @@ use ursa_policy::ParsedResource;
 
 use super::{
     CallFinding, CallStep,
-    mesh::{MeshState, Security, listed},
+    mesh::{MeshDiagnosisState, Security, listed},
 };
 use crate::evidence;
 
@@ -28,7 +28,7 @@ fn deny_command(proxy: &Resource) -> String {
 /// Returns the finding for a caller that is not connected, but whose certificate may still be valid. `message` says what has happened.
 /// Returns `None` if the caller has no such certificate.
 pub(super) fn may_still_call(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     proxy: &Arc<ParsedResource<Dataplane>>,
     message: &str,
     advice: &str,
@@ -53,7 +53,7 @@ pub(super) fn may_still_call(
 
 /// Returns the warning for revoked proxy tokens: until when their holders can still call, and how to stop that. `is_holder` selects the
 /// proxies that have used them.
-pub fn after_revocation(state: &MeshState<'_>, is_holder: impl Fn(&Resource) -> bool) -> String {
+pub fn after_revocation(state: &MeshDiagnosisState<'_>, is_holder: impl Fn(&Resource) -> bool) -> String {
     let lost = state.lost.iter().map(|(proxy, _)| proxy);
     let holders = Vec::from_iter(
         state

@@ -6,12 +6,12 @@ use ursa_model::kind::dataplane::Dataplane;
 use ursa_policy::{DestinationPort, ParsedResource};
 
 use super::{
-    CallFinding, CallStep, ReceivingProxy, ZoneReports, authorizers, behind,
+    CallFinding, CallStep, ReceivingProxy, ZoneDiagnosisFacts, authorizers, behind,
     branches::{self, MAX_BRANCHES, Trail},
     call_path,
     called::{self, Target},
     faults, identity,
-    mesh::MeshState,
+    mesh::MeshDiagnosisState,
     permission,
     request::Request,
     zones,
@@ -21,9 +21,9 @@ use crate::{CheckStatus, hazards::MeshCheckCache};
 /// The calls of one proxy.
 #[derive(Clone, Copy)]
 pub(super) struct Call<'a> {
-    pub(super) state: &'a MeshState<'a>,
+    pub(super) state: &'a MeshDiagnosisState<'a>,
     pub(super) survey: &'a MeshCheckCache,
-    pub(super) reports: &'a ZoneReports,
+    pub(super) reports: &'a ZoneDiagnosisFacts,
     pub(super) caller: &'a Arc<ParsedResource<Dataplane>>,
     /// Whether the proxy itself makes the call, to ask an authorization service. That service's own authorizers are not followed.
     pub(super) is_check: bool,
@@ -31,7 +31,7 @@ pub(super) struct Call<'a> {
 
 /// Follows a call without a path to one port, by the catalog alone.
 pub(super) fn trace(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     survey: &MeshCheckCache,
     caller: &Arc<ParsedResource<Dataplane>>,
     port: &DestinationPort<'_>,
@@ -39,7 +39,7 @@ pub(super) fn trace(
     let call = Call {
         state,
         survey,
-        reports: &ZoneReports::default(),
+        reports: &ZoneDiagnosisFacts::default(),
         caller,
         is_check: false,
     };
@@ -47,7 +47,7 @@ pub(super) fn trace(
 }
 
 /// Whether the permissions let all requests of an edge in, or none. `None` if that depends on the request, or is not known.
-pub(crate) fn is_let_in(state: &MeshState<'_>, survey: &MeshCheckCache, edge: &ursa_traffic::TrafficEdge) -> Option<bool> {
+pub(crate) fn is_let_in(state: &MeshDiagnosisState<'_>, survey: &MeshCheckCache, edge: &ursa_traffic::TrafficEdge) -> Option<bool> {
     if edge.from.is_outside() {
         return permission::lets_outside_in(state, &edge.to).then_some(true);
     }

@@ -16,14 +16,14 @@ use ursa_policy::ParsedResource;
 use super::{
     CallFinding, CallStep,
     called::Target,
-    mesh::{MeshState, Security, listed},
+    mesh::{MeshDiagnosisState, Security, listed},
     permission::{MAX_PROXIES, takes_plain_text},
 };
 
 const NO_IDENTITY: &str =
     "Make a MeshIdentity that selects it. From then on every proxy that it selects lets in only whom a MeshTrafficPermission names";
 
-pub(super) fn of_caller(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, target: &Target<'_>) -> CallFinding {
+pub(super) fn of_caller(state: &MeshDiagnosisState<'_>, caller: &ParsedResource<Dataplane>, target: &Target<'_>) -> CallFinding {
     let (name, title) = (caller.resource.display_name(), &target.title);
     let is_certified =
         |proxy: &ParsedResource<Dataplane>| matches!(state.security(proxy), Security::Certificate(_)) && !takes_plain_text(state, proxy);
@@ -52,7 +52,7 @@ pub(super) fn of_caller(state: &MeshState<'_>, caller: &ParsedResource<Dataplane
     }
 }
 
-fn certified(state: &MeshState<'_>, id: &str, caller: &ParsedResource<Dataplane>, target: &Target<'_>, asks: bool) -> CallFinding {
+fn certified(state: &MeshDiagnosisState<'_>, id: &str, caller: &ParsedResource<Dataplane>, target: &Target<'_>, asks: bool) -> CallFinding {
     let (name, title) = (caller.resource.display_name(), &target.title);
     let ok = || CallFinding::ok(CallStep::Identity, format!("{name} is {id}"));
     if !asks || target.is_outside() {
@@ -103,7 +103,7 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &ParsedResource<Dataplane>
 }
 
 /// A minimal MeshIdentity, as an example for the user.
-fn an_identity(state: &MeshState<'_>) -> serde_json::Value {
+fn an_identity(state: &MeshDiagnosisState<'_>) -> serde_json::Value {
     let mut identity = json!({
         "type": Kind::MeshIdentity.name(), "mesh": state.mesh, "name": "identity",
         "spec": {

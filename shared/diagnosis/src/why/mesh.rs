@@ -50,7 +50,7 @@ pub(super) enum Security {
 }
 
 /// The resources, policies and proxies of one mesh.
-pub struct MeshState<'a> {
+pub struct MeshDiagnosisState<'a> {
     pub(crate) catalog: &'a ResourceCatalog,
     pub(crate) mesh: &'a str,
     here: Option<&'a str>,
@@ -64,7 +64,7 @@ pub struct MeshState<'a> {
     matched: Mutex<BTreeMap<String, Arc<ProxyPolicies>>>,
 }
 
-impl<'a> MeshState<'a> {
+impl<'a> MeshDiagnosisState<'a> {
     /// Reads a mesh from the catalog. `here` is the zone of this control plane.
     pub fn new(catalog: &'a ResourceCatalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
         let identities = catalog.list_in(Kind::MeshIdentity, mesh).into_iter();
@@ -263,7 +263,7 @@ fn reason(identity: &Resource) -> String {
     unready.map_or_else(String::new, |condition| format!(": {}", condition.message))
 }
 
-impl MeshState<'_> {
+impl MeshDiagnosisState<'_> {
     /// At a zone control plane, sets the resource's origin label to `zone`. A zone control plane rejects writes without that label.
     pub(crate) fn label_origin(&self, resource: &mut serde_json::Value) {
         if self.here.is_some() {

@@ -49,12 +49,12 @@ mod without_sidecar;
 mod zone_copies;
 mod zones;
 
-pub use answer::{CallPrognosis, ExplanationBody};
+pub use answer::{ExplanationBody, PredictedCallOutcome};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
 pub use cut_off::after_revocation;
 pub(crate) use follow::is_let_in;
-pub use mesh::MeshState;
+pub use mesh::MeshDiagnosisState;
 pub(crate) use outside::has_address;
 pub(crate) use permission::{allows, is_about, is_permissive};
 pub use zone_copies::{add_zone_copies, zones_on_path};
@@ -184,7 +184,7 @@ impl CallFinding {
         step: CallStep,
         message: String,
         advice: &str,
-        state: &MeshState<'_>,
+        state: &MeshDiagnosisState<'_>,
         proxies: &[Arc<ParsedResource<Dataplane>>],
     ) -> Self {
         Self {
@@ -200,7 +200,7 @@ impl CallFinding {
 
 /// The two proxies of a call, and the names under which the call appears in their statistics.
 #[derive(Clone, Debug)]
-pub struct CallEndpoints {
+pub struct CallProxyPair {
     pub caller: Arc<Resource>,
     /// The name of the Envoy cluster for the service in the caller's proxy.
     pub cluster: String,
@@ -220,7 +220,7 @@ pub struct CallEndpoints {
     pub is_tcp: bool,
 }
 
-impl CallEndpoints {
+impl CallProxyPair {
     /// Whether the traffic statistics of `edge` count such calls. A call counts for the backend that its route chose.
     pub(crate) fn includes(&self, edge: &TrafficEdge) -> bool {
         let is_backend = || self.backends.iter().any(|port| evidence::callee(port.clone()) == edge.to);
@@ -245,7 +245,7 @@ pub struct ReceivingProxy {
 pub struct CallExplanation {
     pub steps: Vec<CallFinding>,
     /// The proxies to query for statistics. `None` if the diagnosis stopped before it found them.
-    pub ends: Option<CallEndpoints>,
+    pub ends: Option<CallProxyPair>,
 }
 
 impl CallExplanation {
@@ -278,7 +278,7 @@ const LATE_AFTER: u64 = 2;
 
 /// Facts about zones that the catalog does not have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ZoneReports {
+pub struct ZoneDiagnosisFacts {
     /// Pairs of a zone and a zone whose ingresses do not answer its probes. A hidden zone without a tunnel cannot reach itself.
     pub unreachable: Vec<(String, String)>,
     /// The proxies that refuse their newest configuration or are late with it, each with its zone. Their insights say so only after ten
@@ -286,7 +286,7 @@ pub struct ZoneReports {
     pub lagging: Vec<(String, LaggingProxy)>,
 }
 
-impl ZoneReports {
+impl ZoneDiagnosisFacts {
     /// Reads the reports from the zones' traffic findings, and from their answers about what their proxies run.
     pub fn of(evidence: &crate::IncidentEvidence, proxies: &[ZonePropagation]) -> Self {
         let mut unreachable = Vec::new();
@@ -312,7 +312,7 @@ impl ZoneReports {
 }
 
 /// The input of the diagnosis: the call to explain, and the control plane's state.
-pub struct CallQuery<'a> {
+pub struct CallDiagnosisInput<'a> {
     pub catalog: &'a ResourceCatalog,
     pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
@@ -322,15 +322,15 @@ pub struct CallQuery<'a> {
     /// The called service: its KRI, or an address such as `backend`, `backend:8080`, `http://backend.svc.mesh.local/` or `127.0.0.1:10001`.
     pub service: &'a str,
     /// The zones' reports of unreachable zones and lagging proxies. It is empty if they were not asked.
-    pub reports: &'a ZoneReports,
+    pub reports: &'a ZoneDiagnosisFacts,
     /// The proxies that were lost, and may still make calls.
     pub lost: &'a [LostProxy],
     pub now: Timestamp,
 }
 
 /// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
-pub fn explain(asked: &CallQuery<'_>) -> CallExplanation {
-    let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now).with_lost(asked.lost);
+pub fn explain(asked: &CallDiagnosisInput<'_>) -> CallExplanation {
+    let state = MeshDiagnosisState::new(asked.catalog, asked.mesh, asked.here, asked.now).with_lost(asked.lost);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
     if caller.is_none() && asked.caller == ursa_traffic::edge::OUTSIDE {
@@ -376,7 +376,7 @@ pub fn explain(asked: &CallQuery<'_>) -> CallExplanation {
         from: evidence::caller(&caller.resource),
         to: evidence::callee(kri.clone()),
     };
-    let ends = CallEndpoints {
+    let ends = CallProxyPair {
         edge,
         timeouts: calls::timeouts(&matched, &kri),
         limits: calls::limits(&matched, trail.backends.first().unwrap_or(&kri)),

@@ -17,7 +17,7 @@ use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, reachable
 
 use super::{
     CallFinding, CallStep,
-    mesh::{MeshState, listed},
+    mesh::{MeshDiagnosisState, listed},
 };
 
 /// The service port that a name has resolved to.
@@ -75,7 +75,11 @@ pub(super) fn destination_kind(word: &str) -> Option<Kind> {
 }
 
 /// Finds the service that `text` names, and returns it with the finding for this step. The service is `None` if the name does not resolve.
-pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, text: &str) -> (Option<Found<'a>>, CallFinding) {
+pub(super) fn find<'a>(
+    state: &'a MeshDiagnosisState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    text: &str,
+) -> (Option<Found<'a>>, CallFinding) {
     if let Some(backend) = text.parse::<Kri>().ok().and_then(|kri| state.picture.destinations.port(&kri)) {
         let message = format!("That is {}, port {}", title(state, backend.destination), backend.port.port);
         return (
@@ -166,7 +170,11 @@ fn is_pod(proxy: &ParsedResource<Dataplane>) -> bool {
 
 /// Finds the service of the calling Pod's cluster that has this address, or that is the Pod with this name behind a headless Service. Source:
 /// <https://kubernetes.io/docs/concepts/services-networking/dns-pod-service/#pod-hostname-and-subdomain-field>.
-fn in_cluster<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> Option<&'a ServiceDestination> {
+fn in_cluster<'a>(
+    state: &'a MeshDiagnosisState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    written: &ParsedName,
+) -> Option<&'a ServiceDestination> {
     let own = caller.resource.label(labels::K8S_NAMESPACE).filter(|_| written.kind.is_none())?;
     let host = written.host.trim_end_matches(".cluster.local").trim_end_matches(".svc");
     let is_named = |service: &Resource| {
@@ -195,7 +203,7 @@ fn numbers(destination: &ServiceDestination) -> String {
 }
 
 /// The name of a service in messages.
-pub(super) fn title(state: &MeshState<'_>, destination: &ServiceDestination) -> String {
+pub(super) fn title(state: &MeshDiagnosisState<'_>, destination: &ServiceDestination) -> String {
     let resource = destination.resource();
     let name = format!("{} {}", resource.kind(), ursa_rollout::service_name(resource));
     match destination {
@@ -206,7 +214,7 @@ pub(super) fn title(state: &MeshState<'_>, destination: &ServiceDestination) -> 
 
 /// Resolves an IP address on the caller's machine to one of the caller's outbounds.
 fn by_address<'a>(
-    state: &'a MeshState<'_>,
+    state: &'a MeshDiagnosisState<'_>,
     caller: &ParsedResource<Dataplane>,
     address: IpAddr,
     port: Option<&str>,
@@ -266,7 +274,7 @@ fn by_address<'a>(
 }
 
 /// The hostname generators: first the stored ones, then the defaults, which apply even if none is stored.
-fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
+fn generators(state: &MeshDiagnosisState<'_>) -> Vec<HostnameGenerator> {
     let mut stored = state.catalog.list(Kind::HostnameGenerator);
     stored.sort_by_key(|generator| (generator.zone().is_none(), generator.created));
     let stored = stored.iter().filter_map(|generator| generator.spec().ok());
@@ -287,7 +295,7 @@ fn seen_in(resource: &Resource, zone: &str) -> Resource {
     Resource::unstored(resource.key.clone(), labels, serde_json::Value::Null)
 }
 
-fn by_hostname<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, host: &str) -> Option<&'a ServiceDestination> {
+fn by_hostname<'a>(state: &'a MeshDiagnosisState<'_>, caller: &ParsedResource<Dataplane>, host: &str) -> Option<&'a ServiceDestination> {
     if !host.contains('.') {
         return None;
     }
@@ -303,7 +311,7 @@ fn by_hostname<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>,
 }
 
 /// The hostnames by which the caller can call a destination.
-fn hostnames(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, destination: &ServiceDestination) -> BTreeSet<String> {
+fn hostnames(state: &MeshDiagnosisState<'_>, caller: &ParsedResource<Dataplane>, destination: &ServiceDestination) -> BTreeSet<String> {
     let zone = state.zone(&caller.resource);
     let seen = seen_in(destination.resource(), zone);
     let selecting = generators(state).into_iter().filter(|generator| generator.selects(&seen));
@@ -312,7 +320,11 @@ fn hostnames(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, destinat
 
 /// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. If several match, prefers a service for which the
 /// caller has an outbound, and then the one nearest to the caller.
-fn by_name<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> Option<&'a ServiceDestination> {
+fn by_name<'a>(
+    state: &'a MeshDiagnosisState<'_>,
+    caller: &ParsedResource<Dataplane>,
+    written: &ParsedName,
+) -> Option<&'a ServiceDestination> {
     let short = ["svc.cluster.local", "svc"]
         .iter()
         .find_map(|end| written.host.strip_suffix(end)?.strip_suffix('.'));
@@ -349,7 +361,7 @@ fn by_name<'a>(state: &'a MeshState<'_>, caller: &ParsedResource<Dataplane>, wri
     state.picture.destinations.iter().filter(is_called).min_by_key(distance)
 }
 
-fn missing(state: &MeshState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> CallFinding {
+fn missing(state: &MeshDiagnosisState<'_>, caller: &ParsedResource<Dataplane>, written: &ParsedName) -> CallFinding {
     let host = &written.host;
     let message = format!("There is no service {host:?} that {} could call", caller.resource.display_name());
     let all = || state.picture.destinations.iter();

@@ -16,8 +16,8 @@ use ursa_policy::ParsedResource;
 use ursa_traffic::{CalledServicePort, TrafficEdge, outcome::PASSTHROUGH};
 
 use super::{
-    CallEndpoints, CallFinding, CallStep,
-    mesh::{MeshState, listed},
+    CallFinding, CallProxyPair, CallStep,
+    mesh::{MeshDiagnosisState, listed},
     name::ParsedName,
 };
 use crate::evidence;
@@ -80,7 +80,7 @@ impl Host {
     }
 
     /// Whether the host cannot be a misspelt service. A private address or a name such as `shop.prod` counts only if an entry names it.
-    fn is_outside(&self, state: &MeshState<'_>, is_named: bool) -> bool {
+    fn is_outside(&self, state: &MeshDiagnosisState<'_>, is_named: bool) -> bool {
         let labels = Vec::from_iter(self.name.split('.'));
         let mut namespaces = state.proxies.iter().filter_map(|proxy| proxy.resource.label(labels::K8S_NAMESPACE));
         // A Pod of a headless Service has the name `POD.SERVICE.NAMESPACE`.
@@ -105,10 +105,10 @@ impl Host {
 /// Returns the finding about a name that is no service, and the ends of the call if the sidecar lets it through. Returns `None` if the
 /// name is more likely a misspelt service.
 pub(super) fn explain(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     caller: &ParsedResource<Dataplane>,
     text: &str,
-) -> Option<(CallFinding, Option<CallEndpoints>)> {
+) -> Option<(CallFinding, Option<CallProxyPair>)> {
     let (host, matched) = (Host::parse(text)?, state.matched(caller));
     let rule = matched.proxy.get(&Kind::MeshPassthrough);
     let conf: Option<PassthroughConf> = rule.and_then(|rule| rule.conf());
@@ -155,7 +155,7 @@ pub(super) fn explain(
         )
     };
     let counted_as = allowing.filter(|entry| entry.protocol.is_http()).map_or(title, of_entry);
-    let ends = (!finding.has_failed()).then(|| CallEndpoints {
+    let ends = (!finding.has_failed()).then(|| CallProxyPair {
         caller: caller.resource.clone(),
         cluster: PASSTHROUGH.to_owned(),
         backends: Vec::new(),

@@ -27,7 +27,7 @@ use ursa_state::ControlPlaneRole;
 use self::denial::DenialName;
 pub(crate) use self::{denial::ShutOutCallers, service::ServiceName};
 use super::{
-    mesh::{MeshState, listed},
+    mesh::{MeshDiagnosisState, listed},
     permission::{MAX_PROXIES, is_about, rules},
     targets,
 };
@@ -60,7 +60,8 @@ pub struct CallerServicePair {
 /// The permissions that allow or deny the calls of one caller to one service.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
-pub struct PairPermissions {
+#[schemars(rename = "PairPermissions")]
+pub struct CallerServicePermissions {
     /// The policies to write: MeshTrafficPermissions, or MeshTLS for the caller `outside`.
     pub items: Vec<Value>,
     /// Other workloads that have the caller's identity. The permissions apply to them too.
@@ -125,7 +126,7 @@ fn guess(name: &str, known: &BTreeSet<String>, advice: &str) -> String {
 }
 
 /// Returns the zone that the user has named, or else all zones.
-fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>, String> {
+fn zones(state: &MeshDiagnosisState<'_>, named: Option<&str>) -> Result<BTreeSet<String>, String> {
     let stored = state.catalog.list(Kind::Zone);
     let proxies = state.proxies.iter().chain(state.lost.iter().map(|(proxy, _)| proxy));
     let of_proxies = proxies.map(|proxy| state.zone(&proxy.resource));
@@ -141,7 +142,7 @@ fn zones(state: &MeshState<'_>, named: Option<&str>) -> Result<BTreeSet<String>,
 }
 
 /// Returns the stored MeshTrafficPermission with this name.
-fn stored(state: &MeshState<'_>, name: &str) -> Option<MeshTrafficPermission> {
+fn stored(state: &MeshDiagnosisState<'_>, name: &str) -> Option<MeshTrafficPermission> {
     let key = ResourceKey::new(Kind::MeshTrafficPermission, state.mesh, name).ok()?;
     state.catalog.get(&key)?.spec().ok()
 }
@@ -154,7 +155,7 @@ fn readable_name(title: &str, parts: &Value) -> String {
 }
 
 /// Returns the proxy that a workload of machines, or `SERVICEACCOUNT.NAMESPACE`, will have.
-fn future_proxy(state: &MeshState<'_>, name: &str) -> Result<Proxy, String> {
+fn future_proxy(state: &MeshDiagnosisState<'_>, name: &str) -> Result<Proxy, String> {
     let labels = match name.rsplit_once('.') {
         None => vec![(WORKLOAD, name), (ENV, UNIVERSAL)],
         Some((account, namespace)) => vec![
@@ -174,11 +175,11 @@ fn future_proxy(state: &MeshState<'_>, name: &str) -> Result<Proxy, String> {
 
 impl CallerServicePair {
     /// Returns the permissions, or a message that says what is wrong with the names.
-    pub fn permissions(&self, state: &MeshState<'_>) -> Result<PairPermissions, String> {
+    pub fn permissions(&self, state: &MeshDiagnosisState<'_>) -> Result<CallerServicePermissions, String> {
         if self.caller.len().max(self.service.len()) > MAX_TEXT {
             return Err(format!("a name has at most {MAX_TEXT} characters"));
         }
-        let mut found = PairPermissions::default();
+        let mut found = CallerServicePermissions::default();
         match self.denies {
             true if self.lifts => self.lift(state, &mut found)?,
             true => self.deny(state, &mut found)?,
@@ -195,7 +196,7 @@ impl CallerServicePair {
     /// Returns the service's name, and the proxies that take its calls.
     fn selections<'s>(
         &'s self,
-        state: &MeshState<'_>,
+        state: &MeshDiagnosisState<'_>,
         warnings: &mut BTreeSet<String>,
     ) -> Result<(ServiceName<'s>, BTreeSet<Selection>), String> {
         let name = ServiceName::read(state, &self.service)?;
@@ -212,7 +213,7 @@ impl CallerServicePair {
         }
     }
 
-    fn allow(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+    fn allow(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
         let (caller, ids) = self.identities(state, found)?;
         let (name, selections) = self.selections(state, &mut found.warnings)?;
         let service = &name.full;
@@ -235,7 +236,11 @@ impl CallerServicePair {
     }
 
     /// Returns the caller's full name and its SPIFFE IDs. A denial also has the IDs of the zones in which the caller does not run now.
-    fn identities(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(String, BTreeSet<String>), String> {
+    fn identities(
+        &self,
+        state: &MeshDiagnosisState<'_>,
+        found: &mut CallerServicePermissions,
+    ) -> Result<(String, BTreeSet<String>), String> {
         if self.caller.starts_with("spiffe://") {
             return Ok((self.caller.clone(), [self.caller.clone()].into()));
         }
@@ -311,7 +316,7 @@ impl CallerServicePair {
         )
     }
 
-    fn policy(&self, state: &MeshState<'_>, name: &str, selection: &Selection, ids: &BTreeSet<String>) -> Value {
+    fn policy(&self, state: &MeshDiagnosisState<'_>, name: &str, selection: &Selection, ids: &BTreeSet<String>) -> Value {
         // Keep the stored IDs of other trust domains: the caller may have no proxy in a zone just now.
         let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
         let rules = stored(state, name).into_iter().flat_map(|stored| stored.rules);
@@ -359,13 +364,13 @@ impl Selection {
     }
 
     /// Yields the first of the selected proxies.
-    fn proxies<'s>(&'s self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s Arc<Proxy>> {
+    fn proxies<'s>(&'s self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = &'s Arc<Proxy>> {
         let selected = state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &self.labels));
         selected.take(MAX_PROXIES)
     }
 
     /// Returns the rules of each selected inbound, with the names of their policies.
-    fn rules_by_inbound(&self, state: &MeshState<'_>) -> Vec<Vec<(String, PermissionConf)>> {
+    fn rules_by_inbound(&self, state: &MeshDiagnosisState<'_>) -> Vec<Vec<(String, PermissionConf)>> {
         let mut all = Vec::new();
         for proxy in self.proxies(state) {
             let matched = state.matched(proxy);
@@ -384,7 +389,7 @@ impl Selection {
     }
 
     /// Returns the names of the policies by which a selected proxy denies all calls of one of the `ids`.
-    fn denying(&self, state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+    fn denying(&self, state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
         let denies = |conf: &PermissionConf| conf.deny.iter().any(|entry| !entry.names_requests() && self.is_about(entry, ids));
         let rules = self.rules_by_inbound(state).into_iter().flatten();
         rules.filter(|(_, conf)| denies(conf)).map(|(policy, _)| policy).collect()

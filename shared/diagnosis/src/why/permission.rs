@@ -18,7 +18,7 @@ use super::{
     CallFinding, CallStep,
     called::{ServingProxy, Target},
     follow, guards,
-    mesh::{MeshState, Security, listed},
+    mesh::{MeshDiagnosisState, Security, listed},
     request,
 };
 use crate::hazards::MeshCheckCache;
@@ -165,7 +165,7 @@ pub(super) fn check(
 }
 
 fn refused(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     caller: &ParsedResource<Dataplane>,
     target: &Target<'_>,
     by: &ServingProxy,
@@ -223,7 +223,7 @@ fn refused(
 }
 
 fn decide(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     survey: &MeshCheckCache,
     target: &Target<'_>,
     served: &ServingProxy,
@@ -270,7 +270,7 @@ fn decide(
 }
 
 /// Whether no permission of a service's proxies denies a request of a caller without an identity.
-pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::CalledServicePort) -> bool {
+pub(super) fn lets_outside_in(state: &MeshDiagnosisState<'_>, port: &ursa_traffic::CalledServicePort) -> bool {
     let Some(service) = state.port_of(port).and_then(|port| port.destination.service()) else {
         return false;
     };
@@ -288,7 +288,7 @@ pub(super) fn lets_outside_in(state: &MeshState<'_>, port: &ursa_traffic::Called
 /// Whether a proxy's permissions allow a caller at one of its inbounds or listeners. Entries with a condition on the request, such as a
 /// path or method, are ignored. `matched` holds the proxy's policies.
 pub(crate) fn allows(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     proxy: &ParsedResource<Dataplane>,
     matched: &ProxyPolicies,
     section: &str,
@@ -359,14 +359,14 @@ pub(crate) fn is_permissive(matched: &ProxyPolicies, section: &str) -> bool {
 }
 
 /// Whether a MeshTLS lets callers without a certificate into every inbound of a proxy.
-pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &ParsedResource<Dataplane>) -> bool {
+pub(super) fn takes_plain_text(state: &MeshDiagnosisState<'_>, proxy: &ParsedResource<Dataplane>) -> bool {
     let matched = state.matched(proxy);
     !matched.inbound.is_empty() && matched.inbound.keys().all(|section| is_permissive(&matched, section))
 }
 
 /// An example policy that allows only this caller to call this target.
 fn a_permission(
-    state: &MeshState<'_>,
+    state: &MeshDiagnosisState<'_>,
     caller: &ParsedResource<Dataplane>,
     target: &Target<'_>,
     by: &ServingProxy,

@@ -9,11 +9,11 @@ use ursa_model::{
 };
 use ursa_policy::{DestinationPort, ParsedResource};
 
-use super::{CallFinding, CallStep, mesh::MeshState};
+use super::{CallFinding, CallStep, mesh::MeshDiagnosisState};
 
 /// Returns the service's port that such a call counts for, and the finding. Returns `None` if no Pod of the mesh has the address.
 pub(super) fn find<'a>(
-    state: &'a MeshState<'_>,
+    state: &'a MeshDiagnosisState<'_>,
     caller: &ParsedResource<Dataplane>,
     address: IpAddr,
     port: Option<&str>,

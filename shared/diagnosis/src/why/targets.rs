@@ -19,7 +19,7 @@ use ursa_policy::{
 };
 use ursa_traffic::CalledServicePort;
 
-use super::MeshState;
+use super::MeshDiagnosisState;
 
 /// The label of a MeshService that names its Kubernetes Service.
 pub(crate) const SERVICE_NAME: &str = "k8s.kuma.io/service-name";
@@ -68,7 +68,7 @@ pub(crate) fn is_one_pod(service: &ParsedResource<MeshService>) -> bool {
 
 /// Whether `callee` is one Pod of the headless Service `whole`, also a Pod that has gone. Source of the name: `of_pod` in
 /// `zone-cp/kubernetes/src/services/headless.rs`.
-pub(crate) fn is_pod_of(state: &MeshState<'_>, callee: &CalledServicePort, whole: &Resource) -> bool {
+pub(crate) fn is_pod_of(state: &MeshDiagnosisState<'_>, callee: &CalledServicePort, whole: &Resource) -> bool {
     let is_near = state.zone(whole) == callee.zone && whole.label(K8S_NAMESPACE) == Some(callee.namespace.as_str());
     is_near && whole.labels.contains_key(WHOLE_HEADLESS) && callee.name.ends_with(&hashed(whole.display_name(), "", &[&callee.namespace]))
 }
@@ -84,7 +84,7 @@ pub(crate) struct Split<'a> {
 }
 
 /// Returns the rules of the mesh's routes that name backends.
-pub(crate) fn splits<'a>(state: &'a MeshState<'_>) -> Vec<Split<'a>> {
+pub(crate) fn splits<'a>(state: &'a MeshDiagnosisState<'_>) -> Vec<Split<'a>> {
     let destinations = &state.picture.destinations;
     let mut found = Vec::new();
     for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_state::{
-    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
-    observed::ObservedChange,
+    Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    observed::ObservedStateChange,
 };
 
-use super::{CallExplanation, CallFinding, CallQuery, CallStep, CheckStatus, ZoneReports, explain};
+use super::{CallDiagnosisInput, CallExplanation, CallFinding, CallStep, CheckStatus, ZoneDiagnosisFacts, explain};
 
 mod cluster;
 mod denial;
@@ -24,9 +24,9 @@ pub(crate) const FRONTEND: &str = "spiffe://default.east.mesh.local/workload/fro
 /// A mesh in which `frontend` of zone east may call `backend` of both zones.
 pub(crate) struct Mesh {
     state: StoreState,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     requests: u128,
-    reports: ZoneReports,
+    reports: ZoneDiagnosisFacts,
     lost: Vec<crate::LostProxy>,
 }
 
@@ -56,9 +56,9 @@ impl Mesh {
     pub(crate) fn new() -> Self {
         let mut mesh = Self {
             state: StoreState::default(),
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             requests: 0,
-            reports: ZoneReports::default(),
+            reports: ZoneDiagnosisFacts::default(),
             lost: Vec::new(),
         };
         let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
@@ -135,7 +135,7 @@ impl Mesh {
     pub(crate) fn observe(&self, kind: Kind, name: &str, labels: Labels, spec: Value) {
         self.observed.apply(
             NOW,
-            [ObservedChange::Put {
+            [ObservedStateChange::Put {
                 key: key(kind, name),
                 labels,
                 spec: spec.into(),
@@ -167,7 +167,7 @@ impl Mesh {
 
     fn at(&self, here: Option<&str>, caller: &str, service: &str) -> CallExplanation {
         let catalog = self.catalog();
-        explain(&CallQuery {
+        explain(&CallDiagnosisInput {
             catalog: &catalog,
             mesh: "default",
             here,
@@ -392,7 +392,7 @@ fn cross_zone_call_needs_an_ingress_and_a_ready_proxy() {
         "Start the application",
     );
     mesh.observed
-        .apply(NOW, [ObservedChange::Delete(key(Kind::Dataplane, "backend-east"))]);
+        .apply(NOW, [ObservedStateChange::Delete(key(Kind::Dataplane, "backend-east"))]);
     ends(
         &mesh.why("frontend", "backend"),
         CallStep::Proxies,

@@ -7,12 +7,12 @@ use ursa_model::kind::{dataplane::Dataplane, mesh_service::UnmeshedEndpoints};
 use ursa_policy::ParsedResource;
 use ursa_traffic::{
     CalledServicePort, TrafficEdge,
-    picture::{EdgeFigures, MissingZone},
+    picture::{EdgeTrafficStats, MissingZone},
 };
 
 use super::{
     authorizers, called,
-    mesh::{MeshState, Security},
+    mesh::{MeshDiagnosisState, Security},
 };
 use crate::{evidence, hazards::MeshCheckCache, hidden_zones};
 
@@ -45,14 +45,14 @@ pub struct EdgePath {
 }
 
 /// Returns the ways of these edges of one mesh. Leaves out those whose caller or service no longer exists.
-pub fn of<'a>(state: &MeshState<'_>, edges: impl Iterator<Item = &'a EdgeFigures>) -> Vec<EdgePath> {
+pub fn of<'a>(state: &MeshDiagnosisState<'_>, edges: impl Iterator<Item = &'a EdgeTrafficStats>) -> Vec<EdgePath> {
     let (survey, hidden) = (
         MeshCheckCache::new(state.catalog, state.mesh),
         hidden_zones::of_mesh(state.catalog, state.mesh),
     );
     let callers = BTreeMap::from_iter(state.proxies.iter().map(|proxy| (evidence::caller(&proxy.resource), proxy)));
     let has_certificate = |proxy: &ParsedResource<Dataplane>| matches!(state.security(proxy), Security::Certificate(_));
-    let way = |EdgeFigures { edge, zones, .. }: &EdgeFigures| {
+    let way = |EdgeTrafficStats { edge, zones, .. }: &EdgeTrafficStats| {
         let (caller, backend) = (*callers.get(&edge.from)?, state.port_of(&edge.to)?);
         let protocol = if backend.port.is_http_like() {
             backend.port.app_protocol.as_str()

@@ -8,8 +8,8 @@ use ursa_policy::ParsedResource;
 use ursa_traffic::{TrafficEdge, edge::OUTSIDE};
 
 use super::{
-    CallEndpoints, CallExplanation, CallFinding, CallQuery, CallStep, branches, called, calls, follow::Call, mesh::MeshState, name,
-    request::Request,
+    CallDiagnosisInput, CallExplanation, CallFinding, CallProxyPair, CallStep, branches, called, calls, follow::Call,
+    mesh::MeshDiagnosisState, name, request::Request,
 };
 use crate::{evidence, hazards::MeshCheckCache};
 
@@ -29,7 +29,7 @@ pub(super) fn is_stand_in(proxy: &ParsedResource<Dataplane>) -> bool {
 }
 
 /// Checks the called side in each zone that has a service of the given name.
-pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> CallExplanation {
+pub(super) fn explain(state: &MeshDiagnosisState<'_>, asked: &CallDiagnosisInput<'_>) -> CallExplanation {
     let (survey, request) = (MeshCheckCache::new(asked.catalog, asked.mesh), Request::parse(asked.service));
     let zones = BTreeSet::from_iter(
         state
@@ -83,7 +83,7 @@ pub(super) fn explain(state: &MeshState<'_>, asked: &CallQuery<'_>) -> CallExpla
         return CallExplanation { steps, ends: None };
     };
     let trail = branches::join(CallStep::Zone, ways);
-    let ends = CallEndpoints {
+    let ends = CallProxyPair {
         edge: TrafficEdge {
             mesh: asked.mesh.to_owned(),
             from: evidence::caller(&caller.resource),

@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use ursa_api::deletions::{HeldResource, HeldResources};
+use ursa_api::deletions::{ResourcePendingDeletion, ZonePendingDeletions};
 use ursa_model::{Kind, ResourceKey, Timestamp, kind::mesh_multi_zone_service::MeshMultiZoneService, service_labels};
 use ursa_questions::survey::ZoneReplies;
 use ursa_state::{KeyFilter, ResourceCatalog};
 
-use super::{CallEndpoints, CallFinding, CallStep};
+use super::{CallFinding, CallProxyPair, CallStep};
 use crate::{CheckStatus, finding::named_zones, health, listed};
 
 /// A connected zone may lack a change that is no policy for this many milliseconds. In a busy mesh, one is always on its way.
 const IN_TRANSIT: u64 = 10_000;
 
 /// Returns the zones that may take part in the call: the caller's, and those of the services that can get it.
-pub fn zones_on_path(catalog: &ResourceCatalog, ends: &CallEndpoints) -> Vec<String> {
+pub fn zones_on_path(catalog: &ResourceCatalog, ends: &CallProxyPair) -> Vec<String> {
     let proxies = ends.called.iter().map(|called| &called.proxy).chain([&ends.caller]);
     let mut zones: BTreeSet<String> = proxies.filter_map(|proxy| proxy.zone()).map(str::to_owned).collect();
     zones.extend(ends.backends.iter().map(|backend| backend.zone.clone()));
@@ -39,12 +39,12 @@ pub fn add_zone_copies(
     steps: &mut Vec<CallFinding>,
     catalog: &ResourceCatalog,
     mesh: &str,
-    held: &ZoneReplies<HeldResources>,
+    held: &ZoneReplies<ZonePendingDeletions>,
     now: Timestamp,
 ) {
-    let matters = |item: &&HeldResource| item.mesh == mesh || (item.drain.is_some() && item.directs_calls());
-    let holds = |zone: &&HeldResources| zone.count > zone.items.len() || zone.items.iter().any(|item| matters(&item));
-    let holders: Vec<&HeldResources> = held.zones.iter().filter(holds).collect();
+    let matters = |item: &&ResourcePendingDeletion| item.mesh == mesh || (item.drain.is_some() && item.directs_calls());
+    let holds = |zone: &&ZonePendingDeletions| zone.count > zone.items.len() || zone.items.iter().any(|item| matters(&item));
+    let holders: Vec<&ZonePendingDeletions> = held.zones.iter().filter(holds).collect();
     let all = held
         .zones
         .iter()
@@ -57,7 +57,7 @@ pub fn add_zone_copies(
             .iter()
             .flat_map(|zone| &zone.items)
             .filter(matters)
-            .map(HeldResource::title)
+            .map(ResourcePendingDeletion::title)
             .collect();
         let zones = named_zones(&Vec::from_iter(holders.iter().map(|zone| &zone.zone)));
         let message = format!(
@@ -135,17 +135,17 @@ mod tests {
     use serde_json::json;
     use ursa_model::Labels;
     use ursa_state::{
-        Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition,
-        observed::ObservedChange,
+        Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition,
+        observed::ObservedStateChange,
     };
 
     use super::*;
-    use crate::why::{CallPrognosis, ExplanationBody};
+    use crate::why::{ExplanationBody, PredictedCallOutcome};
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
     /// Returns the outcome of a call that the global's policies deny. Revision 1 changed a policy, and revision 2 a service `age` ms ago.
-    fn outcome(stored: u64, age: u64, holds: &[(&str, &str)]) -> CallPrognosis {
+    fn outcome(stored: u64, age: u64, holds: &[(&str, &str)]) -> PredictedCallOutcome {
         let mut state = StoreState::default();
         for (index, kind) in [(1, Kind::MeshTrafficPermission), (2, Kind::MeshService)] {
             let put = PutOp {
@@ -160,10 +160,10 @@ mod tests {
             state.apply(index, &StoreCommand::Change(set));
         }
         let progress = json!({"history": state.history_id().to_string(), "stored": stored.to_string()});
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         observed.apply(
             NOW,
-            vec![ObservedChange::Put {
+            vec![ObservedStateChange::Put {
                 key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
                 labels: Labels::new(),
                 spec: json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}], "ursaProgress": progress}).into(),
@@ -189,14 +189,17 @@ mod tests {
 
     #[test]
     fn zone_with_other_policies_makes_a_denial_unknown() {
-        assert_eq!(outcome(2, 0, &[]), CallPrognosis::Fails);
-        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "other")]), CallPrognosis::Fails);
-        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "default")]), CallPrognosis::Unknown);
-        assert_eq!(outcome(0, 0, &[]), CallPrognosis::Unknown, "it lacks a policy");
-        assert_eq!(outcome(1, 0, &[]), CallPrognosis::Fails, "only a service is on its way");
+        assert_eq!(outcome(2, 0, &[]), PredictedCallOutcome::Fails);
+        assert_eq!(outcome(2, 0, &[("MeshTrafficPermission", "other")]), PredictedCallOutcome::Fails);
+        assert_eq!(
+            outcome(2, 0, &[("MeshTrafficPermission", "default")]),
+            PredictedCallOutcome::Unknown
+        );
+        assert_eq!(outcome(0, 0, &[]), PredictedCallOutcome::Unknown, "it lacks a policy");
+        assert_eq!(outcome(1, 0, &[]), PredictedCallOutcome::Fails, "only a service is on its way");
         assert_eq!(
             outcome(1, 2 * IN_TRANSIT, &[]),
-            CallPrognosis::Unknown,
+            PredictedCallOutcome::Unknown,
             "it stores nothing any more"
         );
     }

@@ -7,7 +7,7 @@ use ursa_model::{
 };
 use ursa_policy::{
     DestinationPort,
-    zones::{self, CrossZoneUse, EndpointDrainState, LOCAL_PRIORITY},
+    zones::{self, CrossZoneRoutingMode, EndpointDrainState, LOCAL_PRIORITY},
 };
 use ursa_state::records::{self, StoredRecord, UnreadableRecord};
 
@@ -44,7 +44,7 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &DestinationPort<'a>) -> Choi
     let own = call.state.zone(&call.caller.resource);
     let locality = zones::strategy(&call.state.matched(call.caller), backend).and_then(|conf| conf.locality_awareness);
     let order = locality
-        .map(|locality| CrossZoneUse::of(&locality, backend, own))
+        .map(|locality| CrossZoneRoutingMode::of(&locality, backend, own))
         .unwrap_or_default();
     let (mut usable, mut down, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
     let mut choice = Choice::default();
@@ -95,7 +95,7 @@ pub(super) fn choose<'a>(call: &Call<'a>, backend: &DestinationPort<'a>) -> Choi
         });
         if serves { &mut choice.serving } else { &mut choice.standby }.push(target);
     }
-    if order != CrossZoneUse::Last {
+    if order != CrossZoneRoutingMode::Last {
         reasons.push(format!("{} orders the zones", strategy()));
     }
     let mut zones = Vec::from_iter(choice.serving.iter().map(|target| target.zone.as_str()));

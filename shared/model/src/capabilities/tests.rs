@@ -111,9 +111,9 @@ fn older_zone_never_gets_a_security_field_it_would_ignore() {
         for (kind, spec) in &policies {
             let ignored = |spec: &Value| fields(release).any(|one| one.kind == *kind && one.is_used(&labels, spec));
             match fallback(release, *kind, spec) {
-                OldZoneFallback::Unchanged => assert!(!ignored(spec), "{release} gets {spec}"),
-                OldZoneFallback::Stricter(stricter) => assert!(ignored(spec) && !ignored(&stricter), "{release} gets {stricter}"),
-                OldZoneFallback::Withheld => panic!("{release} must not lose {spec}"),
+                OldZonePolicyFallback::Unchanged => assert!(!ignored(spec), "{release} gets {spec}"),
+                OldZonePolicyFallback::Stricter(stricter) => assert!(ignored(spec) && !ignored(&stricter), "{release} gets {stricter}"),
+                OldZonePolicyFallback::Withheld => panic!("{release} must not lose {spec}"),
             }
         }
     }
@@ -122,12 +122,12 @@ fn older_zone_never_gets_a_security_field_it_would_ignore() {
 #[test]
 fn jwt_claims_fall_back_to_rejecting_all_tokens_in_older_zones() {
     let (kind, spec) = protecting_policies().pop().unwrap();
-    let OldZoneFallback::Stricter(stricter) = fallback(UrsaRelease::V0_2, kind, &spec) else {
+    let OldZonePolicyFallback::Stricter(stricter) = fallback(UrsaRelease::V0_2, kind, &spec) else {
         panic!("0.2 gets the claims");
     };
     let provider = &stricter["rules"][0]["default"]["providers"][0];
     assert_eq!(provider["audiences"], json!([request_rules::NO_AUDIENCE]));
-    assert_eq!(fallback(UrsaRelease::V0_3, kind, &spec), OldZoneFallback::Unchanged);
+    assert_eq!(fallback(UrsaRelease::V0_3, kind, &spec), OldZonePolicyFallback::Unchanged);
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl LabelOrAnnotation {
 
 /// Who sets a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LabelWriter {
+pub enum LabelOwner {
     User,
     /// A control plane computes the label at each write, so a client may leave it out.
     Computed,
@@ -62,7 +62,7 @@ pub struct LabelDefinition {
     pub on: Vec<&'static str>,
     /// The valid values. Empty if they cannot be listed.
     pub values: Vec<&'static str>,
-    pub writer: LabelWriter,
+    pub writer: LabelOwner,
     /// The first release that knows the key.
     pub since: &'static str,
     pub rules: Vec<LabelWriteRule>,
@@ -89,9 +89,9 @@ impl LabelDefinition {
             on: on.split_terminator(", ").collect(),
             values: values.split_terminator(", ").collect(),
             writer: match writer {
-                "user" => LabelWriter::User,
-                "computed" => LabelWriter::Computed,
-                "ursa" => LabelWriter::Ursa,
+                "user" => LabelOwner::User,
+                "computed" => LabelOwner::Computed,
+                "ursa" => LabelOwner::Ursa,
                 _ => return None,
             },
             since,
@@ -151,7 +151,7 @@ pub fn find(key: &str) -> Option<&'static LabelDefinition> {
 
 /// Whether a control plane computes this label at each write.
 pub fn is_computed(key: &str) -> bool {
-    find(key).is_some_and(|known| known.writer == LabelWriter::Computed)
+    find(key).is_some_and(|known| known.writer == LabelOwner::Computed)
 }
 
 /// Whether a key is in the domain of Ursa or Kuma, or in a subdomain.
@@ -208,7 +208,7 @@ pub fn mistakes(kind: Kind, form: LabelOrAnnotation, written: &Labels) -> Vec<La
 }
 
 fn judge(kind: Kind, form: LabelOrAnnotation, key: &str, value: &str) -> Option<(LabelMistakeSeverity, String)> {
-    let candidates = || all().iter().filter(|one| one.writer != LabelWriter::Ursa && one.is_for(kind));
+    let candidates = || all().iter().filter(|one| one.writer != LabelOwner::Ursa && one.is_for(kind));
     let suggest = |meant: &LabelDefinition| {
         let severity = if meant.has(LabelWriteRule::Protects) {
             LabelMistakeSeverity::Refused
@@ -261,7 +261,7 @@ fn judge_known(kind: Kind, known: &LabelDefinition, value: &str) -> Option<(Labe
     // Generated resources inherit the labels of their Pod or Service.
     let is_inherited = matches!(kind, Kind::Dataplane | Kind::MeshService) && known.on.iter().any(|on| matches!(*on, "Pod" | "Service"));
     if !known.is_for(kind) {
-        return (known.writer == LabelWriter::User && !is_inherited).then(|| misplaced(known));
+        return (known.writer == LabelOwner::User && !is_inherited).then(|| misplaced(known));
     }
     if known.values.is_empty() || known.values.contains(&value) {
         return None;

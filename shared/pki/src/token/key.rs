@@ -26,7 +26,7 @@ const MAX_KEY_BYTES: usize = 64 * 1024;
 
 /// Why a key cannot be used for tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum KeyError {
+pub enum TokenKeyError {
     /// The key is neither PEM nor DER, or its PEM label is unexpected.
     #[error("not an RSA {expected} key: {reason}")]
     Form { expected: &'static str, reason: String },
@@ -56,9 +56,9 @@ impl SigningKey {
     ///
     /// # Errors
     /// The crypto library fails.
-    pub fn generate() -> Result<Self, KeyError> {
-        let pair = KeyPair::generate(KeySize::Rsa2048).map_err(|_| KeyError::Generate)?;
-        let pkcs8 = AsDer::<Pkcs8V1Der<'_>>::as_der(&pair).map_err(|_| KeyError::Generate)?;
+    pub fn generate() -> Result<Self, TokenKeyError> {
+        let pair = KeyPair::generate(KeySize::Rsa2048).map_err(|_| TokenKeyError::Generate)?;
+        let pkcs8 = AsDer::<Pkcs8V1Der<'_>>::as_der(&pair).map_err(|_| TokenKeyError::Generate)?;
         Self::from_pkcs8(pkcs8.as_ref())
     }
 
@@ -66,7 +66,7 @@ impl SigningKey {
     ///
     /// # Errors
     /// The input is not an RSA private key, or its size is not accepted.
-    pub fn parse(bytes: &[u8]) -> Result<Self, KeyError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, TokenKeyError> {
         match one_section(bytes, "private")? {
             None => Self::from_pkcs1(bytes),
             Some((label, der)) if label == PRIVATE_PKCS1 => Self::from_pkcs1(&der),
@@ -75,7 +75,7 @@ impl SigningKey {
         }
     }
 
-    fn from_pkcs8(der: &[u8]) -> Result<Self, KeyError> {
+    fn from_pkcs8(der: &[u8]) -> Result<Self, TokenKeyError> {
         // RFC 5208: SEQUENCE { version, algorithm, OCTET STRING with the PKCS#1 key }
         let parsed = parse_der(der).ok().and_then(|(_, info)| {
             let items = info.as_sequence().ok()?;
@@ -84,7 +84,7 @@ impl SigningKey {
         Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is not PKCS#8".to_owned()))?)
     }
 
-    fn from_pkcs1(der: &[u8]) -> Result<Self, KeyError> {
+    fn from_pkcs1(der: &[u8]) -> Result<Self, TokenKeyError> {
         let pair = KeyPair::from_der(der).map_err(|error| form("private", error.to_string()))?;
         Ok(Self {
             public: VerifyingKey::from_pkcs1(pair.public_key().as_ref())?,
@@ -129,7 +129,7 @@ impl VerifyingKey {
     ///
     /// # Errors
     /// The input is not an RSA key, or its size is not accepted.
-    pub fn parse(bytes: &[u8]) -> Result<Self, KeyError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, TokenKeyError> {
         match one_section(bytes, "public")? {
             Some((label, der)) if label == PUBLIC_PKCS1 => Self::from_pkcs1(&der),
             Some((label, der)) if label == PUBLIC_SPKI => {
@@ -145,7 +145,7 @@ impl VerifyingKey {
     }
 
     /// Extracts the public key from a PKCS#1 private key. Source: RFC 8017, appendix A.1.
-    fn of_private(der: &[u8]) -> Result<Self, KeyError> {
+    fn of_private(der: &[u8]) -> Result<Self, TokenKeyError> {
         let parsed = parse_der(der).ok().and_then(|(_, key)| {
             let items = key.as_sequence().ok()?;
             let [modulus, exponent] = [items.get(1)?.as_slice().ok()?, items.get(2)?.as_slice().ok()?];
@@ -154,14 +154,14 @@ impl VerifyingKey {
         Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is not PKCS#1".to_owned()))?)
     }
 
-    fn from_pkcs1(der: &[u8]) -> Result<Self, KeyError> {
+    fn from_pkcs1(der: &[u8]) -> Result<Self, TokenKeyError> {
         let (rest, key) = RSAPublicKey::from_der(der).map_err(|error| form("public", error.to_string()))?;
         if !rest.is_empty() {
             return Err(form("public", "bytes after the key".to_owned()));
         }
         let bits = key.key_size();
         if !KEY_BITS.contains(&bits) {
-            return Err(KeyError::Size(bits));
+            return Err(TokenKeyError::Size(bits));
         }
         Ok(Self { pkcs1: der.into() })
     }
@@ -200,7 +200,7 @@ fn der_value(tag: u8, content: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the label and content of the only PEM section, or `None` if the input is not PEM.
-fn one_section(bytes: &[u8], expected: &'static str) -> Result<Option<(String, Vec<u8>)>, KeyError> {
+fn one_section(bytes: &[u8], expected: &'static str) -> Result<Option<(String, Vec<u8>)>, TokenKeyError> {
     if bytes.len() > MAX_KEY_BYTES {
         return Err(form(expected, format!("larger than {MAX_KEY_BYTES} bytes")));
     }
@@ -219,6 +219,6 @@ fn one_section(bytes: &[u8], expected: &'static str) -> Result<Option<(String, V
     }
 }
 
-fn form(expected: &'static str, reason: String) -> KeyError {
-    KeyError::Form { expected, reason }
+fn form(expected: &'static str, reason: String) -> TokenKeyError {
+    TokenKeyError::Form { expected, reason }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jsonwebtoken::{Algorithm, crypto};
 use serde::{Deserialize, Serialize};
 
-use super::{IssueError, KeySet, SigningKey, VerifyingKey};
+use super::{SigningKey, TokenIssueError, TokenKeySet, VerifyingKey};
 
 /// Maximum number of endorsements. A backup from before the oldest one cannot verify the ledger.
 const MAX_ENDORSEMENTS: usize = 64;
@@ -21,12 +21,12 @@ pub struct RevocationLedger {
     pub written: u64,
     /// The time of the newest ledger of another history that this one includes.
     pub includes: u64,
-    pub secrets: Vec<LedgerSecret>,
+    pub secrets: Vec<RevocationLedgerSecret>,
 }
 
 /// A revocation list, or the public half of a signing key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LedgerSecret {
+pub struct RevocationLedgerSecret {
     /// The mesh of a Secret. It is empty for a GlobalSecret.
     pub mesh: String,
     pub name: String,
@@ -50,9 +50,9 @@ fn message(text: &str) -> Vec<u8> {
 }
 
 impl SignedText {
-    fn new(text: String, key: &SigningKey) -> Result<Self, IssueError> {
+    fn new(text: String, key: &SigningKey) -> Result<Self, TokenIssueError> {
         Ok(Self {
-            signature: crypto::sign(&message(&text), &key.encoding_key(), Algorithm::RS256).map_err(IssueError::Sign)?,
+            signature: crypto::sign(&message(&text), &key.encoding_key(), Algorithm::RS256).map_err(TokenIssueError::Sign)?,
             signer: key.verifying_key().fingerprint(),
             text,
         })
@@ -67,18 +67,18 @@ impl SignedText {
 
 /// A ledger as it is stored and sent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SignedLedger {
+pub struct SignedRevocationLedger {
     ledger: SignedText,
     /// Public keys, each signed by an older key. The oldest comes first.
     endorsements: Vec<SignedText>,
 }
 
-impl SignedLedger {
+impl SignedRevocationLedger {
     /// Signs `ledger` with `key`, which the keys in `older` endorse. The endorsements of `previous` are kept.
     ///
     /// # Errors
     /// Signing fails.
-    pub fn new(ledger: &RevocationLedger, key: &SigningKey, older: &[SigningKey], previous: Option<Self>) -> Result<Self, IssueError> {
+    pub fn new(ledger: &RevocationLedger, key: &SigningKey, older: &[SigningKey], previous: Option<Self>) -> Result<Self, TokenIssueError> {
         let (mut endorsements, public) = (previous.map(|previous| previous.endorsements).unwrap_or_default(), key.public_pem());
         for old in older.iter().filter(|old| old.public_pem() != public) {
             let signer = old.verifying_key().fingerprint();
@@ -97,7 +97,7 @@ impl SignedLedger {
     }
 
     /// Returns the content, if one of `keys` or a successor of one has signed it.
-    pub fn verify(&self, keys: &KeySet) -> Option<RevocationLedger> {
+    pub fn verify(&self, keys: &TokenKeySet) -> Option<RevocationLedger> {
         let mut trusted: BTreeMap<_, _> = keys.values().map(|key| (key.fingerprint(), key.clone())).collect();
         for endorsement in self.endorsements.iter().take(MAX_ENDORSEMENTS) {
             if endorsement.is_valid(&trusted) {
@@ -118,15 +118,15 @@ mod tests {
     #[test]
     fn only_the_signer_and_its_predecessors_verify_a_ledger() {
         let [first, second, third] = [(); 3].map(|()| SigningKey::generate().unwrap());
-        let verifies = |signed: &SignedLedger| {
-            [&first, &second, &third].map(|key| signed.verify(&KeySet::from_iter([("1", key.verifying_key())])).is_some())
+        let verifies = |signed: &SignedRevocationLedger| {
+            [&first, &second, &third].map(|key| signed.verify(&TokenKeySet::from_iter([("1", key.verifying_key())])).is_some())
         };
         let ledger = RevocationLedger::default();
-        let older = SignedLedger::new(&ledger, &second, from_ref(&first), None).unwrap();
-        let newer = SignedLedger::new(&ledger, &third, from_ref(&second), Some(older.clone())).unwrap();
+        let older = SignedRevocationLedger::new(&ledger, &second, from_ref(&first), None).unwrap();
+        let newer = SignedRevocationLedger::new(&ledger, &third, from_ref(&second), Some(older.clone())).unwrap();
         assert_eq!([verifies(&older), verifies(&newer)], [[true, true, false], [true; 3]]);
 
-        let of_removed_key = SignedLedger::new(&ledger, &first, &[], Some(newer.clone())).unwrap();
+        let of_removed_key = SignedRevocationLedger::new(&ledger, &first, &[], Some(newer.clone())).unwrap();
         assert_eq!(verifies(&of_removed_key), [true, false, false]);
         let mut changed = newer;
         changed.endorsements[0].text = third.public_pem();

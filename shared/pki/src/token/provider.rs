@@ -26,9 +26,9 @@ const ALGORITHMS: [Algorithm; 9] = [
 
 /// The keys that a provider signs with.
 #[derive(Clone, Debug, Default)]
-pub struct ProviderKeys(Vec<Jwk>);
+pub struct OidcProviderKeys(Vec<Jwk>);
 
-impl ProviderKeys {
+impl OidcProviderKeys {
     /// Reads a JSON Web Key Set. Keys of other kinds, and those for encryption, are left out.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ pub fn issuer(token: &str) -> Option<String> {
 /// Returns the first failed check.
 pub fn verify(
     token: &str,
-    keys: &ProviderKeys,
+    keys: &OidcProviderKeys,
     issuer: &str,
     audience: &str,
     now: OffsetDateTime,
@@ -133,7 +133,7 @@ mod tests {
     fn only_tokens_signed_by_the_provider_for_us_verify() {
         let ((one, key), (_, other)) = (provider("a"), provider("a"));
         // A set may contain keys of unknown types.
-        let keys = ProviderKeys::read(
+        let keys = OidcProviderKeys::read(
             json!({"keys": [{"kty": "new"}, {"kty": "oct", "k": "AAAA", "kid": "b"}, one]})
                 .to_string()
                 .as_bytes(),

@@ -2,7 +2,7 @@
 //! always reported, and does not affect the valid ones.
 //!
 //! Source: Kuma, `pkg/core/tokens/{signing_key,revocations}.go`.
-use super::{KeyError, KeyMark, KeySet, Revocations, SigningKey, TokenHolderKind, VerifyingKey};
+use super::{Revocations, SigningKey, SigningKeyMarker, TokenHolderKind, TokenKeyError, TokenKeySet, VerifyingKey};
 
 /// Prefix of the names of GlobalSecrets that sign zone tokens.
 pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
@@ -22,7 +22,7 @@ pub struct TokenSecretFamily {
 
 /// The purpose of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SecretPurpose<'a> {
+pub enum TokenSecretPurpose<'a> {
     /// The secret holds a key that signs tokens.
     Key {
         /// Number of the key; the key with the highest one signs new tokens.
@@ -38,10 +38,10 @@ pub enum SecretPurpose<'a> {
 
 /// Why the content of a secret is not acceptable. The message does not quote the content.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ContentError {
+pub enum TokenSecretError {
     /// The content is not a usable signing key.
     #[error("must be an RSA private key that signs tokens, PEM (PKCS#1 or PKCS#8): {0}")]
-    Key(KeyError),
+    Key(TokenKeyError),
     /// The content is not a list of token ids.
     #[error("must be the ids (jti) of tokens, separated by commas: {0}")]
     Revocations(&'static str),
@@ -55,24 +55,24 @@ pub enum NoSigningKey {
     Missing { name: String },
     /// The newest key is unusable. There is no fallback to an older key, because that key may have been replaced for a reason.
     #[error("the secret {name:?} cannot be used")]
-    Unusable { name: String, source: KeyError },
+    Unusable { name: String, source: TokenKeyError },
 }
 
 /// The verification keys and the revoked token ids for one kind of token, as read from its secrets.
 #[derive(Clone, Debug, Default)]
 pub struct KeysAndRevocations {
     /// Keys that tokens may be signed with.
-    pub keys: KeySet,
+    pub keys: TokenKeySet,
     /// Revoked tokens.
     pub revoked: Revocations,
     /// Names of keys that cannot be read, with the reason. Tokens signed with them are refused.
-    pub unreadable: Vec<(String, KeyError)>,
+    pub unreadable: Vec<(String, TokenKeyError)>,
 }
 
 impl KeysAndRevocations {
     /// Whether a key that has leaked is still accepted.
     pub fn has_leaked_key(&self) -> bool {
-        self.keys.values().any(|key| self.revoked.has_mark(KeyMark::Leaked, key))
+        self.keys.values().any(|key| self.revoked.has_mark(SigningKeyMarker::Leaked, key))
     }
 }
 
@@ -145,21 +145,21 @@ impl TokenSecretFamily {
 
     /// Returns whether the secret called `name` holds a signing key or the revocation list, or is misnamed. Returns `None` if the name is
     /// unrelated to this kind of token.
-    pub fn purpose<'a>(&self, name: &'a str) -> Option<SecretPurpose<'a>> {
+    pub fn purpose<'a>(&self, name: &'a str) -> Option<TokenSecretPurpose<'a>> {
         if name == self.revocations {
-            return Some(SecretPurpose::Revocations);
+            return Some(TokenSecretPurpose::Revocations);
         }
         let rest = name.strip_prefix(&self.prefix)?;
         if rest.is_empty() {
-            return Some(SecretPurpose::Key { serial: 0, id: "0" });
+            return Some(TokenSecretPurpose::Key { serial: 0, id: "0" });
         }
         let id = rest.strip_prefix('-')?;
         let digits = !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit());
         match id.parse() {
-            Ok(serial) if digits => Some(SecretPurpose::Key { serial, id }),
+            Ok(serial) if digits => Some(TokenSecretPurpose::Key { serial, id }),
             // The suffix is not a number. This happens, for example, if the signing key for mesh `a-b` is stored in mesh `a`: its name then
             // seems to have the suffix `b`.
-            _ => Some(SecretPurpose::Misnamed),
+            _ => Some(TokenSecretPurpose::Misnamed),
         }
     }
 
@@ -167,11 +167,11 @@ impl TokenSecretFamily {
     ///
     /// # Errors
     /// The content is not a private key, or not a list of ids.
-    pub fn check(&self, name: &str, content: &[u8]) -> Result<(), ContentError> {
+    pub fn check(&self, name: &str, content: &[u8]) -> Result<(), TokenSecretError> {
         match self.purpose(name) {
-            Some(SecretPurpose::Key { .. }) => SigningKey::parse(content).map(drop).map_err(ContentError::Key),
-            Some(SecretPurpose::Revocations) => check_revocations(content).map_err(ContentError::Revocations),
-            Some(SecretPurpose::Misnamed) | None => Ok(()),
+            Some(TokenSecretPurpose::Key { .. }) => SigningKey::parse(content).map(drop).map_err(TokenSecretError::Key),
+            Some(TokenSecretPurpose::Revocations) => check_revocations(content).map_err(TokenSecretError::Revocations),
+            Some(TokenSecretPurpose::Misnamed) | None => Ok(()),
         }
     }
 
@@ -181,16 +181,16 @@ impl TokenSecretFamily {
         let mut known = KeysAndRevocations::default();
         for (name, content) in secrets {
             match self.purpose(name) {
-                Some(SecretPurpose::Key { id, .. }) => match VerifyingKey::parse(content.as_ref()) {
+                Some(TokenSecretPurpose::Key { id, .. }) => match VerifyingKey::parse(content.as_ref()) {
                     Ok(key) => known.keys.insert(id, key),
                     Err(error) => known.unreadable.push((name.to_owned(), error)),
                 },
                 // Decode lossily. Otherwise one invalid UTF-8 byte would discard the whole list, and all revoked tokens would be valid
                 // again.
-                Some(SecretPurpose::Revocations) => known
+                Some(TokenSecretPurpose::Revocations) => known
                     .revoked
                     .extend(&Revocations::parse(&String::from_utf8_lossy(content.as_ref()))),
-                Some(SecretPurpose::Misnamed) | None => {}
+                Some(TokenSecretPurpose::Misnamed) | None => {}
             }
         }
         known
@@ -201,7 +201,7 @@ impl TokenSecretFamily {
         secrets
             .into_iter()
             .filter_map(|(name, content)| match self.purpose(name) {
-                Some(SecretPurpose::Key { serial, id }) => Some((serial, id, content)),
+                Some(TokenSecretPurpose::Key { serial, id }) => Some((serial, id, content)),
                 _ => None,
             })
             .max_by_key(|(serial, ..)| *serial)
@@ -264,13 +264,13 @@ mod tests {
         let user = TokenSecretFamily::user();
         assert_eq!(
             user.purpose("user-token-signing-key-12"),
-            Some(SecretPurpose::Key { serial: 12, id: "12" })
+            Some(TokenSecretPurpose::Key { serial: 12, id: "12" })
         );
         assert_eq!(
             user.purpose("user-token-signing-key"),
-            Some(SecretPurpose::Key { serial: 0, id: "0" })
+            Some(TokenSecretPurpose::Key { serial: 0, id: "0" })
         );
-        assert_eq!(user.purpose("user-token-revocations"), Some(SecretPurpose::Revocations));
+        assert_eq!(user.purpose("user-token-revocations"), Some(TokenSecretPurpose::Revocations));
         for misnamed in [
             "user-token-signing-key-",
             "user-token-signing-key-x",
@@ -278,7 +278,7 @@ mod tests {
             "user-token-signing-key-+1",
             "user-token-signing-key-99999999999999999999999",
         ] {
-            assert_eq!(user.purpose(misnamed), Some(SecretPurpose::Misnamed), "{misnamed}");
+            assert_eq!(user.purpose(misnamed), Some(TokenSecretPurpose::Misnamed), "{misnamed}");
         }
         for other in [
             "user-token-signing-keys",
@@ -292,7 +292,7 @@ mod tests {
         // The key of mesh `a-b` does not belong to mesh `a`.
         assert_eq!(
             TokenSecretFamily::dataplane("a").purpose("dataplane-token-signing-key-a-b-1"),
-            Some(SecretPurpose::Misnamed)
+            Some(TokenSecretPurpose::Misnamed)
         );
         assert_eq!(
             TokenSecretFamily::of_global("zone-token-signing-key-1"),
@@ -378,7 +378,7 @@ mod tests {
             prop_assert!(family.signing_key(list()).is_err());
             for (name, content) in list() {
                 let accepted = family.check(name, content).is_ok();
-                if accepted && family.purpose(name) == Some(SecretPurpose::Revocations) {
+                if accepted && family.purpose(name) == Some(TokenSecretPurpose::Revocations) {
                     // If the revocation list passes validation, every token id in it must be revoked.
                     for id in String::from_utf8_lossy(content).split(',').map(str::trim).filter(|id| !id.is_empty()) {
                         prop_assert!(known.revoked.contains(id));

@@ -20,7 +20,7 @@ fn now() -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap()
 }
 
-fn keys() -> KeySet {
+fn keys() -> TokenKeySet {
     [("1", KEY.verifying_key())].into_iter().collect()
 }
 
@@ -67,7 +67,7 @@ fn token_that_openssl_signed_in_kumas_form_is_accepted() {
         data!("rsa.pkcs1.pem"),
         data!("rsa.spki.pem"),
     ] {
-        let keys: KeySet = [("1", VerifyingKey::parse(key.as_bytes()).unwrap())].into_iter().collect();
+        let keys: TokenKeySet = [("1", VerifyingKey::parse(key.as_bytes()).unwrap())].into_iter().collect();
         let validated = validate::<DataplaneClaims>(token, &keys, &Revocations::new(), now()).unwrap();
         let wanted = DataplaneClaims {
             tags: BTreeMap::new(),
@@ -194,7 +194,7 @@ fn token_must_name_a_known_key_id() {
         check::<DataplaneClaims>(&signed(&critical, &body)),
         Err(Error::Malformed(_))
     ));
-    assert!(matches!(issue(&KEY, "", &frontend(), HOUR, now()), Err(IssueError::KeyId(_))));
+    assert!(matches!(issue(&KEY, "", &frontend(), HOUR, now()), Err(TokenIssueError::KeyId(_))));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn expiry_is_checked_against_the_given_time() {
     assert!(check::<DataplaneClaims>(&fraction).is_ok());
     for wrong in [StdDuration::ZERO, StdDuration::from_millis(999), StdDuration::MAX] {
         assert!(
-            matches!(issue(&KEY, "1", &frontend(), wrong, now()), Err(IssueError::Validity(_))),
+            matches!(issue(&KEY, "1", &frontend(), wrong, now()), Err(TokenIssueError::Validity(_))),
             "{wrong:?}"
         );
     }
@@ -379,7 +379,7 @@ fn malformed_and_oversized_tokens_are_refused() {
         name: "x".repeat(MAX_TOKEN_BYTES),
         ..frontend()
     };
-    assert!(matches!(issue(&KEY, "1", &large, HOUR, now()), Err(IssueError::TooLong)));
+    assert!(matches!(issue(&KEY, "1", &large, HOUR, now()), Err(TokenIssueError::TooLong)));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Method, StatusCode, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_client::{AdminChange, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, request};
+use ursa_client::{AdminChangeRequest, CONNECT_TIMEOUT, RESPONSE_TIMEOUT, RestConnection, request};
 use ursa_pki::token::{UserClaims, visible_fault};
 use ursa_runtime::{
     address::{self, ServerKind},
@@ -107,7 +107,7 @@ impl AdminApiClient {
     ///
     /// # Errors
     /// Fails in the same cases as [`AdminApiClient::call`].
-    pub async fn change(&self, change: &AdminChange) -> Result<Value> {
+    pub async fn change(&self, change: &AdminChangeRequest) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).await
     }

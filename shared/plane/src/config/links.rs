@@ -10,9 +10,9 @@ const MAX_LINKS: usize = 10;
 /// The configured links.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct LinksConfig(pub Vec<ExternalLink>);
+pub struct ExternalLinksConfig(pub Vec<ExternalLink>);
 
-impl LinksConfig {
+impl ExternalLinksConfig {
     pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.0.len() <= MAX_LINKS, || format!("links must have at most {MAX_LINKS} items"));
         for (index, ExternalLink { title, url }) in self.0.iter().enumerate() {

@@ -32,7 +32,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs in a zone, and forwards the zone's new events to the global control plane until cancelled. Events that were recorded before this
 /// process started are skipped, because the previous process already sent them.
 pub(crate) fn run(
-    events: Arc<dyn ursa_backend::EventSource>,
+    events: Arc<dyn ursa_backend::EventLogReader>,
     mut global: EventUploader,
     store: Store,
     zone: ZoneName,

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tracing::debug;
 use ursa_backend::StoreUnavailable;
 use ursa_runtime::{
-    SharedRegistry,
+    SharedMetricsRegistry,
     error::ErrorChain,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_state::events::{EventFilter, EventReason, EventRecorder, EventSubject, NewEvent, StoredEvent};
 use ursa_store::{
@@ -40,7 +40,7 @@ pub(crate) struct EventReader {
     tasks: TaskGroup,
 }
 
-impl ursa_backend::EventSource for EventReader {
+impl ursa_backend::EventLogReader for EventReader {
     fn older(&self, filter: EventFilter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<StoredEvent>, StoreUnavailable>> {
         Box::pin(async move { self.log.older(filter, than, limit).await.map_err(|error| unavailable(&error)) })
     }
@@ -90,7 +90,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) config: &'a config::EventsConfig,
     pub(crate) node: u64,
     pub(crate) zone: &'a str,
-    pub(crate) registry: &'a SharedRegistry,
+    pub(crate) registry: &'a SharedMetricsRegistry,
     /// Task group for the clients that stream events. At shutdown, these tasks stop together with those of other clients.
     pub(crate) front: &'a TaskGroup,
     /// Task group for the tasks that write events. At shutdown, these tasks stop last.
@@ -108,18 +108,18 @@ pub(crate) fn keep(parts: &Parts<'_>) -> (EventRecorder, Option<Arc<EventReader>
     let (writing, counted) = (log.clone(), recorder.clone());
     parts
         .back
-        .spawn("events", OnExit::Ignore, |cancel| writing.run(counted, reports, cancel));
+        .spawn("events", TaskExitPolicy::Ignore, |cancel| writing.run(counted, reports, cancel));
     let started = format!("version {} was started", env!("CARGO_PKG_VERSION"));
     recorder.record(NewEvent::new(EventReason::NodeStarted, EventSubject::node(parts.node), started));
     let (store, told, to) = (parts.store.clone(), log.clone(), recorder.clone());
-    parts.back.spawn("events-of-resources", OnExit::Ignore, |cancel| {
+    parts.back.spawn("events-of-resources", TaskExitPolicy::Ignore, |cancel| {
         resources::watch(store, told, to, cancel)
     });
     if let Some(peers) = parts.store.peers() {
         let (store, peers, to) = (parts.store.clone(), peers.clone(), recorder.clone());
-        parts
-            .back
-            .spawn("events-of-nodes", OnExit::Ignore, |cancel| nodes::watch(store, peers, to, cancel));
+        parts.back.spawn("events-of-nodes", TaskExitPolicy::Ignore, |cancel| {
+            nodes::watch(store, peers, to, cancel)
+        });
     }
     let kept = EventReader {
         log,

@@ -1,7 +1,7 @@
 //! Reports events about zones and their proxies, about a zone's connection to the global control plane, and about deletions that zone sync
 //! delays.
 //!
-//! Events about zones and proxies are found by comparing successive snapshots of their reported state (`ObservedView`). So reporting does
+//! Events about zones and proxies are found by comparing successive snapshots of their reported state (`ObservedStateView`). So reporting does
 //! not delay the updates of that state. The state at the start of the process causes no events.
 
 use std::{
@@ -21,11 +21,11 @@ use ursa_model::{
 };
 use ursa_runtime::{CancellationToken, heartbeat, throttle::LogThrottle};
 use ursa_state::{
-    ObservedView,
+    ObservedStateView,
     events::{EventDetails, EventReason, EventRecorder, EventSubject, NewEvent},
     observed::{OBSERVED_AS_OF, subscriptions},
 };
-use ursa_sync::{ClientStatus, DeletionRegistry, ZoneAuth, ZoneAuthDenied, deletions::GLOBAL, receiver::DeletionHoldReason};
+use ursa_sync::{DeletionRegistry, KdsClientStatus, ZoneAuth, ZoneAuthDenied, deletions::GLOBAL, receiver::DeletionHoldReason};
 
 /// Interval at which the state of zones and proxies is compared with the previous state, to find events.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const KUMA_ZONE: &str = "its control plane is connected. It is Kuma's, whose pro
 
 /// Runs on the global control plane, and reports zones and proxies that connect or disconnect, until cancelled.
 pub(crate) fn watch(
-    mut shown: watch::Receiver<ObservedView>,
+    mut shown: watch::Receiver<ObservedStateView>,
     recorder: EventRecorder,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -62,7 +62,7 @@ pub(crate) fn watch(
 
 /// Derives events from the differences between two snapshots of the state of zones and proxies. It reads the clock, but has no side
 /// effects.
-fn compare(before: &ObservedView, now: &ObservedView) -> Vec<NewEvent> {
+fn compare(before: &ObservedStateView, now: &ObservedStateView) -> Vec<NewEvent> {
     let mut found = Vec::new();
     // Compare only the subscriptions. Most changes affect only response counters, which cause no event.
     let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old) == subscriptions(new);
@@ -139,7 +139,7 @@ fn of_proxy(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<NewEven
 
 /// Reports proxies that are connected with an expired certificate, until cancelled.
 pub(crate) fn watch_certificates(
-    observed: watch::Receiver<ObservedView>,
+    observed: watch::Receiver<ObservedStateView>,
     recorder: EventRecorder,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -161,7 +161,7 @@ pub(crate) fn watch_certificates(
     })
 }
 
-fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
+fn ended(view: &ObservedStateView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
     #[derive(serde::Deserialize)]
     struct Insight {
         #[serde(rename = "mTLS")]
@@ -178,7 +178,7 @@ fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
 
 /// Runs in a zone, and reports the state of the zone's connection to the global control plane, until cancelled.
 pub(crate) fn watch_global(
-    mut status: watch::Receiver<ClientStatus>,
+    mut status: watch::Receiver<KdsClientStatus>,
     zone: String,
     recorder: EventRecorder,
     cancel: CancellationToken,
@@ -282,13 +282,13 @@ impl<A: ZoneAuth> ZoneAuth for Watched<A> {
 mod tests {
     use serde_json::{Value, json};
     use ursa_model::Labels;
-    use ursa_state::{ObservedTier, observed::ObservedChange};
+    use ursa_state::{ObservedStateStore, observed::ObservedStateChange};
 
     use super::*;
 
-    fn observe(observed: &ObservedTier, kind: Kind, name: &str, spec: Value) {
+    fn observe(observed: &ObservedStateStore, kind: Kind, name: &str, spec: Value) {
         let mesh = if kind == Kind::ZoneInsight { "" } else { "default" };
-        let put = ObservedChange::Put {
+        let put = ObservedStateChange::Put {
             key: ResourceKey::new(kind, mesh, name).unwrap(),
             labels: Labels::from([("kuma.io/zone".to_owned(), "east".to_owned())]),
             spec: spec.into(),
@@ -298,7 +298,7 @@ mod tests {
         observed.apply(Timestamp(1), [put]);
     }
 
-    fn told(before: &ObservedView, now: &ObservedView) -> Vec<(&'static str, String)> {
+    fn told(before: &ObservedStateView, now: &ObservedStateView) -> Vec<(&'static str, String)> {
         let reports = compare(before, now);
         assert!(reports.iter().all(|report| report.zone == "east"));
         reports
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn zones_and_proxies_emit_connect_disconnect_and_rejection_events() {
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         let subscription = |id: &str, ended: bool, status: Value| {
             let end = ended.then_some("2026-01-01T00:00:00Z");
             json!({"subscriptions": [{"id": id, "connectTime": Timestamp::now().rfc3339(), "disconnectTime": end, "status": status}]})
@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn kuma_zone_online_event_mentions_mesh_tls() {
         let said = |progress: Value| {
-            let observed = ObservedTier::default();
+            let observed = ObservedStateStore::default();
             let none = observed.view();
             let connected = json!([{"id": "1", "connectTime": Timestamp::now().rfc3339()}]);
             observe(
@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn expired_certificates_emit_events() {
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         let proxy = |name: &str, end: &str, connected: bool| {
             let ended = (!connected).then_some("2026-01-01T00:00:00Z");
             let subscription = json!({"id": "1", "connectTime": "2025-01-01T00:00:00Z", "disconnectTime": ended});

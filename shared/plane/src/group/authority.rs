@@ -5,17 +5,17 @@
 use tokio::sync::watch;
 use ursa_model::ZoneName;
 use ursa_state::ObservedWriteAuthority;
-use ursa_sync::{StreamClaims, claims::StreamClaim};
+use ursa_sync::{KdsStreamClaims, claims::KdsStreamClaim};
 
 /// An [`ObservedWriteAuthority`] that lets this node write a zone's reported state while it has that zone's newest sync stream. Nodes announce their
 /// streams to each other as claims.
 pub(crate) struct ByClaims {
-    claims: StreamClaims,
-    own: watch::Receiver<std::sync::Arc<[StreamClaim]>>,
+    claims: KdsStreamClaims,
+    own: watch::Receiver<std::sync::Arc<[KdsStreamClaim]>>,
 }
 
 impl ByClaims {
-    pub(crate) fn new(claims: StreamClaims) -> Self {
+    pub(crate) fn new(claims: KdsStreamClaims) -> Self {
         Self { own: claims.own(), claims }
     }
 }
@@ -43,21 +43,21 @@ impl ObservedWriteAuthority for ByClaims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ursa_sync::claims::StreamKind;
+    use ursa_sync::claims::KdsStreamDirection;
 
     #[test]
     fn newest_stream_holds_the_zone_claim() {
-        let (one, two) = (StreamClaims::new("1"), StreamClaims::new("2"));
+        let (one, two) = (KdsStreamClaims::new("1"), KdsStreamClaims::new("2"));
         let (first, second) = (ByClaims::new(one.clone()), ByClaims::new(two.clone()));
         let east: ZoneName = "east".parse().unwrap();
         assert_eq!(first.claimed("east"), None);
-        let down = one.claim(&east, StreamKind::GlobalToZone, "z", 1).unwrap();
+        let down = one.claim(&east, KdsStreamDirection::GlobalToZone, "z", 1).unwrap();
         assert_eq!(first.claimed("east"), Some(down.claim().epoch));
-        let up = one.claim(&east, StreamKind::ZoneToGlobal, "z", 1).unwrap();
+        let up = one.claim(&east, KdsStreamDirection::ZoneToGlobal, "z", 1).unwrap();
         assert_eq!(first.claimed("east"), Some(down.claim().epoch.max(up.claim().epoch)));
 
         two.learn("1", one.own().borrow().to_vec());
-        let taken = two.claim(&east, StreamKind::ZoneToGlobal, "z", 2).unwrap();
+        let taken = two.claim(&east, KdsStreamDirection::ZoneToGlobal, "z", 2).unwrap();
         assert_eq!(second.claimed("east"), Some(taken.claim().epoch));
         assert!(first.claimed("east").is_some(), "it does not know yet");
         one.learn("2", two.own().borrow().to_vec());

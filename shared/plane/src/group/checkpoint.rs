@@ -19,10 +19,10 @@ use tracing::{info, warn};
 use ursa_model::{Resource, ResourceKey, Timestamp};
 use ursa_runtime::{CancellationToken, error::ErrorChain, fs, heartbeat, lease::within};
 use ursa_state::{
-    ObservedTier, ObservedView,
-    observed::{ReplicaHolder, ReplicaPosition, ReplicaUpdate},
+    ObservedStateStore, ObservedStateView,
+    observed::{ObservedReplicaOwner, ReplicaPosition, ReplicaUpdate},
 };
-use ursa_store::local::{self, LocalDb, LocalTable, LocalWriteBatch, digest};
+use ursa_store::local::{self, LocalDb, LocalDbTable, LocalWriteBatch, digest};
 
 use super::wire;
 
@@ -67,7 +67,7 @@ struct Document {
 /// Records the last checkpoint of a zone: the observed state that was saved, and the sequence number of the write pass that saved it.
 #[derive(Clone)]
 struct Written {
-    view: ObservedView,
+    view: ObservedStateView,
     round: u64,
 }
 
@@ -93,7 +93,7 @@ fn head_key(zone: &str) -> [u8; 16] {
 
 impl Checkpoint {
     /// Loads the saved copies into the observed tier, marked as unconfirmed. `files` is the folder in which earlier versions saved them.
-    pub(crate) async fn load(local: LocalDb, files: PathBuf, observed: &ObservedTier) -> Self {
+    pub(crate) async fn load(local: LocalDb, files: PathBuf, observed: &ObservedStateStore) -> Self {
         let read = within(LOAD_TIMEOUT, read(&local, observed)).await;
         let emptied = local.loss_count();
         let problem = match read {
@@ -114,7 +114,7 @@ impl Checkpoint {
                 Written {
                     // If the database may have lost rows, record that nothing is written yet. The next pass then rewrites all rows of the
                     // zone, which saves the lowest version that `read` gave to this possibly incomplete copy.
-                    view: if emptied > 0 { ObservedView::default() } else { view.clone() },
+                    view: if emptied > 0 { ObservedStateView::default() } else { view.clone() },
                     round: 0,
                 },
             )
@@ -132,7 +132,7 @@ impl Checkpoint {
     }
 
     /// Writes changes until cancelled, and then once more.
-    pub(crate) async fn run(mut self, observed: ObservedTier, cancel: CancellationToken) {
+    pub(crate) async fn run(mut self, observed: ObservedStateStore, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         let mut told = false;
         loop {
@@ -168,12 +168,12 @@ impl Checkpoint {
     /// Makes the next pass write all rows again. Call it after an error, when the state of the rows is unknown.
     fn forget_written(&mut self) {
         for written in self.written.values_mut() {
-            written.view = ObservedView::default();
+            written.view = ObservedStateView::default();
         }
     }
 
     /// Performs one pass, which writes the changed rows.
-    async fn write(&mut self, view: ObservedView, limit: usize) -> anyhow::Result<()> {
+    async fn write(&mut self, view: ObservedStateView, limit: usize) -> anyhow::Result<()> {
         self.round += 1;
         let emptied = self.local.loss_count();
         if std::mem::replace(&mut self.emptied, emptied) != emptied {
@@ -204,7 +204,7 @@ impl Checkpoint {
     }
 }
 
-fn at(view: &ObservedView, zone: &str) -> Option<ReplicaPosition> {
+fn at(view: &ObservedStateView, zone: &str) -> Option<ReplicaPosition> {
     view.copy_of(zone).map(|copy| copy.at)
 }
 
@@ -217,14 +217,14 @@ struct Planned {
 }
 
 /// Plans the writes for the zones that changed, starting with the least recently written zone. Stops when it reaches `limit` rows.
-fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -> Vec<Planned> {
+fn plan(written: &BTreeMap<String, Written>, now: &ObservedStateView, limit: usize) -> Vec<Planned> {
     let zones: BTreeSet<&str> = written
         .keys()
         .map(String::as_str)
         .chain(now.copies().map(|(zone, _)| zone))
         .collect();
-    let none = ObservedView::default();
-    let mut due: Vec<(u64, &str, &ObservedView)> = zones
+    let none = ObservedStateView::default();
+    let mut due: Vec<(u64, &str, &ObservedStateView)> = zones
         .into_iter()
         .map(|zone| {
             written
@@ -251,7 +251,7 @@ fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -
 }
 
 /// Returns the write batches that update a zone's saved rows from the view `before` to the view `now`.
-fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<LocalWriteBatch> {
+fn changes(zone: &str, before: &ObservedStateView, now: &ObservedStateView) -> Vec<LocalWriteBatch> {
     let mut batches = vec![LocalWriteBatch::default()];
     let mut add = |change: &mut dyn FnMut(&mut LocalWriteBatch)| {
         if batches.last().is_none_or(|batch| batch.len() >= ROWS_PER_BATCH) {
@@ -273,16 +273,16 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<LocalWr
         };
         // Keys and JSON values always encode.
         let Ok(row) = serde_json::to_vec(&row) else { continue };
-        add(&mut |batch| batch.put(LocalTable::Observed, &row_key(zone, &resource.key), row.clone()));
+        add(&mut |batch| batch.put(LocalDbTable::Observed, &row_key(zone, &resource.key), row.clone()));
     }
     for key in gone {
-        add(&mut |batch| batch.remove(LocalTable::Observed, &row_key(zone, key)));
+        add(&mut |batch| batch.remove(LocalDbTable::Observed, &row_key(zone, key)));
     }
     let head = now.copy_of(zone).and_then(|copy| {
         let head = Head {
             zone: zone.to_owned(),
             at: copy.at,
-            as_of: if copy.holder == ReplicaHolder::Nobody {
+            as_of: if copy.holder == ObservedReplicaOwner::Nobody {
                 copy.as_of
             } else {
                 Timestamp::now()
@@ -294,21 +294,21 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<LocalWr
     if batches.len() > 1
         && let Some(first) = batches.first_mut()
     {
-        first.remove(LocalTable::Copies, &head_key(zone));
+        first.remove(LocalDbTable::Copies, &head_key(zone));
     }
     if let Some(last) = batches.last_mut() {
         match head {
-            Some(head) => last.put(LocalTable::Copies, &head_key(zone), head),
-            None => last.remove(LocalTable::Copies, &head_key(zone)),
+            Some(head) => last.put(LocalDbTable::Copies, &head_key(zone), head),
+            None => last.remove(LocalDbTable::Copies, &head_key(zone)),
         }
     }
     batches
 }
 
 /// Loads the saved rows into the observed tier. Deletes the resource rows that could not be loaded.
-async fn read(local: &LocalDb, observed: &ObservedTier) -> Result<(), local::Error> {
+async fn read(local: &LocalDb, observed: &ObservedStateStore) -> Result<(), local::Error> {
     let mut heads: BTreeMap<String, (Head, Vec<Arc<Resource>>)> = BTreeMap::new();
-    let copies = local.all(LocalTable::Copies).await?;
+    let copies = local.all(LocalDbTable::Copies).await?;
     // If the database was reset, rows may be missing. Then give each loaded copy the lowest version, so that any other copy counts as
     // newer.
     let is_doubtful = local.loss_count() > 0;
@@ -320,7 +320,7 @@ async fn read(local: &LocalDb, observed: &ObservedTier) -> Result<(), local::Err
             heads.insert(head.zone.clone(), (head, Vec::new()));
         }
     }
-    let rows = local.all(LocalTable::Observed).await?;
+    let rows = local.all(LocalDbTable::Observed).await?;
     let mut keys = BTreeSet::new();
     for (key, content) in rows {
         if let Ok(row) = serde_json::from_slice::<Row<Resource>>(&content)
@@ -338,11 +338,11 @@ async fn read(local: &LocalDb, observed: &ObservedTier) -> Result<(), local::Err
         }
     }
     let mut stray = LocalWriteBatch::default();
-    keys.iter().for_each(|key| stray.remove(LocalTable::Observed, key));
+    keys.iter().for_each(|key| stray.remove(LocalDbTable::Observed, key));
     if stray.is_empty() { Ok(()) } else { local.apply(stray).await }
 }
 
-fn merge(observed: &ObservedTier, head: Head, resources: Vec<Arc<Resource>>) {
+fn merge(observed: &ObservedStateStore, head: Head, resources: Vec<Arc<Resource>>) {
     let Ok(zone) = head.zone.parse::<ursa_model::ZoneName>() else {
         return;
     };
@@ -361,7 +361,7 @@ fn merge(observed: &ObservedTier, head: Head, resources: Vec<Arc<Resource>>) {
 }
 
 /// Loads the files of an earlier version into the observed tier. Blocks on the disk.
-fn read_files(dir: &Path, observed: &ObservedTier) {
+fn read_files(dir: &Path, observed: &ObservedStateStore) {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in files.filter(|path| path.to_string_lossy().ends_with(SUFFIX)) {
         match read_file(&path) {

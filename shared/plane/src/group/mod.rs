@@ -27,8 +27,8 @@ use prometheus_client::{
 use tokio::sync::watch;
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_runtime::{CancellationToken, heartbeat};
-use ursa_state::{HistoryId, ObservedTier, StoreView};
-use ursa_sync::StreamClaims;
+use ursa_state::{HistoryId, ObservedStateStore, StoreView};
+use ursa_sync::KdsStreamClaims;
 
 use crate::{pending_deletions::PendingDeletions, questions::ZoneQuestions};
 
@@ -98,8 +98,8 @@ pub struct ObservedStateReplicator {
 
 struct Inner {
     node: u64,
-    claims: StreamClaims,
-    observed: ObservedTier,
+    claims: KdsStreamClaims,
+    observed: ObservedStateStore,
     views: watch::Receiver<StoreView>,
     about: About,
     /// Answers other nodes' requests for pending deletions. `ControlPlaneProcess` sets it when zone sync starts.
@@ -113,7 +113,13 @@ struct Inner {
 impl ObservedStateReplicator {
     /// Creates the `ObservedStateReplicator` of the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
     /// processes of the same node. `about` provides the timings and status that this node sends to its peers.
-    pub(crate) fn new(node: u64, claims: StreamClaims, observed: ObservedTier, views: watch::Receiver<StoreView>, about: About) -> Self {
+    pub(crate) fn new(
+        node: u64,
+        claims: KdsStreamClaims,
+        observed: ObservedStateStore,
+        views: watch::Receiver<StoreView>,
+        about: About,
+    ) -> Self {
         Self {
             inner: Arc::new(Inner {
                 node,
@@ -130,7 +136,7 @@ impl ObservedStateReplicator {
     }
 
     /// Returns the claims, which record the node that each zone's streams are connected to.
-    pub fn claims(&self) -> &StreamClaims {
+    pub fn claims(&self) -> &KdsStreamClaims {
         &self.inner.claims
     }
 

@@ -15,7 +15,7 @@ use ursa_runtime::{
     CancellationToken, heartbeat,
     lease::{Deadline, within},
 };
-use ursa_state::observed::{ReplicaHolder, ReplicaPosition, ReplicaUpdate};
+use ursa_state::observed::{ObservedReplicaOwner, ReplicaPosition, ReplicaUpdate};
 
 use super::{
     ALIVE, GRACE, ObservedStateReplicator, SILENCE, node_status,
@@ -48,9 +48,9 @@ pub(super) async fn stream_state(
             return "this node is no longer connected to it";
         }
         let view = group.inner.observed.view();
-        let held = view
-            .copies()
-            .filter(|(zone, copy)| copy.holder == ReplicaHolder::Node(of) && copy.at.fence.node == of && sent.get(*zone) != Some(&copy.at));
+        let held = view.copies().filter(|(zone, copy)| {
+            copy.holder == ObservedReplicaOwner::Node(of) && copy.at.fence.node == of && sent.get(*zone) != Some(&copy.at)
+        });
         let news: Vec<(Arc<str>, ReplicaPosition)> = held.map(|(zone, copy)| (zone.into(), copy.at)).collect();
         let now = Timestamp::now();
         let updates = news.iter().map(|(zone, at)| ReplicaUpdate::Full {

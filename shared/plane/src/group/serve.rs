@@ -13,7 +13,7 @@ use ursa_proto::peer::{
     frame::Body,
     observed_server::{Observed as Service, ObservedServer},
 };
-use ursa_runtime::{CancellationToken, OnExit, TaskGroup, heartbeat, lease::within};
+use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup, heartbeat, lease::within};
 use ursa_state::{HistoryId, observed::ReplicationCursor};
 
 use super::{
@@ -80,14 +80,15 @@ impl Service for Server {
         let of = request.get_ref().relay_of;
         let readable = Readable::of(&request.get_ref().kinds);
         if of != 0 {
-            self.tasks.spawn("observed-relay", OnExit::Contain, move |cancel| async move {
-                let reason = relay::stream_state(&group, of, &readable, &tx, &cancel).await;
-                debug!(raft_node = node, of, reason, "the state of another node is not relayed");
-                let _ = tx.try_send(Err(Status::unavailable(reason)));
-            });
+            self.tasks
+                .spawn("observed-relay", TaskExitPolicy::Contain, move |cancel| async move {
+                    let reason = relay::stream_state(&group, of, &readable, &tx, &cancel).await;
+                    debug!(raft_node = node, of, reason, "the state of another node is not relayed");
+                    let _ = tx.try_send(Err(Status::unavailable(reason)));
+                });
             return Ok(Response::new(ReceiverStream::new(rx)));
         }
-        self.tasks.spawn("observed-to-peer", OnExit::Contain, move |cancel| {
+        self.tasks.spawn("observed-to-peer", TaskExitPolicy::Contain, move |cancel| {
             let span = info_span!("observed-to-peer", raft_node = node);
             async move {
                 let reason = stream_state(&group, node, &readable, &tx, &cancel).await;

@@ -8,16 +8,16 @@ use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
 use ursa_model::{Labels, ZoneName};
 use ursa_runtime::{
-    OnExit, TaskGroup,
+    TaskExitPolicy, TaskGroup,
     lease::within,
     serve::{self, ListenerLimits},
 };
 use ursa_state::{
-    ObservedView,
-    observed::{ObservedChange, ReplicaHolder},
+    ObservedStateView,
+    observed::{ObservedReplicaOwner, ObservedStateChange},
 };
-use ursa_store::{Store, StoreConfig, disk::RealDisk, local::LocalTable};
-use ursa_sync::claims::{ClaimGuard, StreamKind};
+use ursa_store::{Store, StoreConfig, disk::RealDisk, local::LocalDbTable};
+use ursa_sync::claims::{KdsStreamClaimGuard, KdsStreamDirection};
 use ursa_test_kit::{network, patience, wait};
 
 use super::*;
@@ -47,8 +47,8 @@ async fn start(id: u64, life: &str, addresses: &mut Addresses) -> TestNode {
 
 async fn start_with(id: u64, life: &str, addresses: &mut Addresses, timing: Timing) -> TestNode {
     let tasks = TaskGroup::new();
-    let claims = StreamClaims::new(format!("{id}-{life}"));
-    let observed = ObservedTier::of_node(id, Arc::new(ByClaims::new(claims.clone())));
+    let claims = KdsStreamClaims::new(format!("{id}-{life}"));
+    let observed = ObservedStateStore::of_node(id, Arc::new(ByClaims::new(claims.clone())));
     let views = watch::Sender::new(StoreView::default());
     let about = About {
         timing,
@@ -71,7 +71,7 @@ async fn start_with(id: u64, life: &str, addresses: &mut Addresses, timing: Timi
             ..ListenerLimits::default()
         };
         let serving = tasks.clone();
-        tasks.spawn("peers", OnExit::Shutdown, move |cancel| {
+        tasks.spawn("peers", TaskExitPolicy::Shutdown, move |cancel| {
             serve::http(listener, router, limits, serving, cancel)
         });
     }
@@ -92,21 +92,25 @@ impl TestNode {
 
     fn follow(&self, other: u64, addresses: &Addresses) {
         let (channel, group) = (self.channel(other, addresses), self.group.clone());
-        self.tasks
-            .spawn("observed", OnExit::Shutdown, move |cancel| group.follow(other, channel, cancel));
+        self.tasks.spawn("observed", TaskExitPolicy::Shutdown, move |cancel| {
+            group.follow(other, channel, cancel)
+        });
     }
 
-    fn view(&self) -> ObservedView {
+    fn view(&self) -> ObservedStateView {
         self.group.inner.observed.view()
     }
 
-    fn connect(&self, zone: &str, session: u64) -> ClaimGuard {
+    fn connect(&self, zone: &str, session: u64) -> KdsStreamClaimGuard {
         let zone: ZoneName = zone.parse().unwrap();
-        self.group.claims().claim(&zone, StreamKind::ZoneToGlobal, "zone", session).unwrap()
+        self.group
+            .claims()
+            .claim(&zone, KdsStreamDirection::ZoneToGlobal, "zone", session)
+            .unwrap()
     }
 
     fn put(&self, zone: &str, name: &str, value: u32) {
-        let put = ObservedChange::Put {
+        let put = ObservedStateChange::Put {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: Labels::new(),
             spec: json!({ "value": value }).into(),
@@ -116,7 +120,7 @@ impl TestNode {
         self.group.inner.observed.apply(Timestamp::now(), [put]);
     }
 
-    async fn wait(&self, what: &str, is: impl FnMut(&ObservedView) -> bool) {
+    async fn wait(&self, what: &str, is: impl FnMut(&ObservedStateView) -> bool) {
         let mut views = self.group.inner.observed.subscribe();
         let waited = within(patience::deadline(), views.wait_for(is)).await;
         assert!(waited.is_ok(), "node {}: {what}: {:#?}", self.id, self.view());
@@ -128,12 +132,12 @@ impl TestNode {
     }
 }
 
-fn value(view: &ObservedView, name: &str) -> Option<u64> {
+fn value(view: &ObservedStateView, name: &str) -> Option<u64> {
     let key = ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
     view.get(&key)?.spec.get("value")?.as_u64()
 }
 
-fn holder(view: &ObservedView, zone: &str) -> Option<ReplicaHolder> {
+fn holder(view: &ObservedStateView, zone: &str) -> Option<ObservedReplicaOwner> {
     view.copy_of(zone).map(|c| c.holder)
 }
 
@@ -154,7 +158,7 @@ async fn observed_state_reaches_all_nodes_and_follows_the_zone() {
     nodes[0].put("east", "a", 1);
     for node in &nodes[1..] {
         node.wait("a copy", |v| {
-            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(1))
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ObservedReplicaOwner::Node(1))
         })
         .await;
     }
@@ -176,7 +180,7 @@ async fn observed_state_reaches_all_nodes_and_follows_the_zone() {
         node.wait("the newest", |v| value(v, "c") == Some(4) && value(v, "a") == Some(3))
             .await;
     }
-    assert_eq!(holder(&nodes[0].view(), "east"), Some(ReplicaHolder::Node(2)));
+    assert_eq!(holder(&nodes[0].view(), "east"), Some(ObservedReplicaOwner::Node(2)));
     drop(second);
 }
 
@@ -227,14 +231,14 @@ async fn dead_nodes_observed_state_stays_at_peers_and_it_restarts_empty() {
     nodes[0].put("east", "a", 1);
     for node in &nodes[1..] {
         node.wait("a copy", |v| {
-            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(1))
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ObservedReplicaOwner::Node(1))
         })
         .await;
     }
     drop(held);
     nodes.remove(0).kill().await;
     for node in &nodes {
-        node.wait("nobody vouches", |v| holder(v, "east") == Some(ReplicaHolder::Nobody))
+        node.wait("nobody vouches", |v| holder(v, "east") == Some(ObservedReplicaOwner::Nobody))
             .await;
         let view = node.view();
         assert_eq!(value(&view, "a"), Some(1), "what was seen stays");
@@ -244,7 +248,7 @@ async fn dead_nodes_observed_state_stays_at_peers_and_it_restarts_empty() {
     let again = start(1, "b", &mut addresses).await;
     again.follow_all(&addresses);
     again.wait("a copy from the others", |v| value(v, "a") == Some(1)).await;
-    assert_eq!(holder(&again.view(), "east"), Some(ReplicaHolder::Nobody));
+    assert_eq!(holder(&again.view(), "east"), Some(ObservedReplicaOwner::Nobody));
     let _held = nodes[0].connect("east", 2);
     nodes[0].put("east", "a", 2);
     again.wait("the new holder's", |v| value(v, "a") == Some(2)).await;
@@ -261,8 +265,9 @@ async fn cut_between_one_and_two() -> [TestNode; 3] {
     }
     for (node, other) in [(&one, 2), (&two, 1)] {
         let (ways, group) = (vec![(3, node.channel(3, &addresses))], node.group.clone());
-        node.tasks
-            .spawn("through", OnExit::Shutdown, move |cancel| group.follow_through(other, ways, cancel));
+        node.tasks.spawn("through", TaskExitPolicy::Shutdown, move |cancel| {
+            group.follow_through(other, ways, cancel)
+        });
     }
     [one, two, three]
 }
@@ -274,7 +279,7 @@ async fn partitioned_nodes_updates_are_relayed_by_a_third() {
         let held = two.connect("east", 1);
         two.put("east", "a", 1);
         one.wait("a copy through node 3", |v| {
-            value(v, "a") == Some(1) && holder(v, "east") == Some(ReplicaHolder::Node(2))
+            value(v, "a") == Some(1) && holder(v, "east") == Some(ObservedReplicaOwner::Node(2))
         })
         .await;
         two.put("east", "a", 2);
@@ -283,16 +288,16 @@ async fn partitioned_nodes_updates_are_relayed_by_a_third() {
         // The zone opens a newer stream to node 1, and node 2 learns of that through the relay.
         let moved = one.connect("west", 1);
         one.put("west", "b", 1);
-        two.wait("the other way", |v| holder(v, "west") == Some(ReplicaHolder::Node(1)))
+        two.wait("the other way", |v| holder(v, "west") == Some(ObservedReplicaOwner::Node(1)))
             .await;
         drop(held);
         // Kill node 2 (the source) or node 3 (the relay). Node 1 still shows the state of zone east, but as unconfirmed.
         let rest = if dies == 2 { (two, three) } else { (three, two) };
         rest.0.kill().await;
-        one.wait("nobody vouches", |v| holder(v, "east") == Some(ReplicaHolder::Nobody))
+        one.wait("nobody vouches", |v| holder(v, "east") == Some(ObservedReplicaOwner::Nobody))
             .await;
         assert_eq!(value(&one.view(), "a"), Some(2));
-        assert_eq!(holder(&one.view(), "west"), Some(ReplicaHolder::Here));
+        assert_eq!(holder(&one.view(), "west"), Some(ObservedReplicaOwner::Here));
         drop(moved);
     }
 }
@@ -325,7 +330,7 @@ async fn deleting_a_zone_drops_its_observed_state_everywhere() {
     for node in &nodes {
         node.views.send_replace(made.clone());
         let group = node.group.clone();
-        node.tasks.spawn("sweep", OnExit::Shutdown, |cancel| group.sweep(cancel));
+        node.tasks.spawn("sweep", TaskExitPolicy::Shutdown, |cancel| group.sweep(cancel));
     }
     // Only node 1 sees the deletion; the others learn of it from node 1.
     nodes[0].wait("still there", |v| value(v, "a") == Some(1)).await;
@@ -394,7 +399,7 @@ async fn observed_state_is_restored_after_a_restart() {
     let (two, checkpoint) = restarted(dir.path(), &store, "a").await;
     assert_eq!((value(&two.view(), "a"), value(&two.view(), "b")), (Some(1), Some(2)));
     assert_eq!(two.view().of_zone("east").count(), 1201);
-    assert_eq!(holder(&two.view(), "east"), Some(ReplicaHolder::Nobody));
+    assert_eq!(holder(&two.view(), "east"), Some(ObservedReplicaOwner::Nobody));
     assert_eq!(two.view().copy_of("east").unwrap().at, one.view().copy_of("east").unwrap().at);
 
     // Only what changed is written; the rows of a zone that is gone are removed.
@@ -404,7 +409,7 @@ async fn observed_state_is_restored_after_a_restart() {
     let (three, _) = restarted(dir.path(), &store, "b").await;
     assert_eq!((value(&three.view(), "a"), value(&three.view(), "b")), (Some(3), None));
     assert_eq!(value(&three.view(), "many-7"), Some(7));
-    let rows = store.local().unwrap().all(LocalTable::Observed).await.unwrap();
+    let rows = store.local().unwrap().all(LocalDbTable::Observed).await.unwrap();
     assert_eq!((rows.len(), three.view().copies().count()), (1201, 1));
     store.shutdown().await.unwrap();
 }

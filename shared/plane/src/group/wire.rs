@@ -15,7 +15,7 @@ use ursa_state::{
     ControlPlaneRole,
     observed::{FencingToken, ReplicaPosition, ReplicaUpdate},
 };
-use ursa_sync::claims::{StreamClaim, StreamKind};
+use ursa_sync::claims::{KdsStreamClaim, KdsStreamDirection};
 
 use super::node_status::{self, NodeSelfReport};
 use crate::config::Timing;
@@ -103,15 +103,15 @@ pub(super) enum Message {
 #[derive(Debug)]
 pub(super) struct ClaimOf {
     zone: ZoneName,
-    kind: StreamKind,
+    kind: KdsStreamDirection,
     instance: Arc<str>,
     session: u64,
     epoch: u64,
 }
 
 impl ClaimOf {
-    pub(super) fn of(self, node: &Arc<str>) -> StreamClaim {
-        StreamClaim {
+    pub(super) fn of(self, node: &Arc<str>) -> KdsStreamClaim {
+        KdsStreamClaim {
             zone: self.zone,
             kind: self.kind,
             node: node.clone(),
@@ -126,12 +126,12 @@ pub(super) fn frame(body: Body) -> Frame {
     Frame { body: Some(body) }
 }
 
-pub(super) fn claims(all: &[StreamClaim]) -> Frame {
+pub(super) fn claims(all: &[KdsStreamClaim]) -> Frame {
     let claims = all.iter().map(|c| peer::ZoneClaim {
         zone: c.zone.to_string(),
         kind: match c.kind {
-            StreamKind::GlobalToZone => 0,
-            StreamKind::ZoneToGlobal => 1,
+            KdsStreamDirection::GlobalToZone => 0,
+            KdsStreamDirection::ZoneToGlobal => 1,
         },
         instance: c.instance.to_string(),
         session: c.session,
@@ -332,8 +332,8 @@ fn claim(claim: peer::ZoneClaim) -> Result<ClaimOf, DecodeError> {
             .parse()
             .map_err(|_| DecodeError::Zone(claim.zone.chars().take(100).collect()))?,
         kind: match claim.kind {
-            0 => StreamKind::GlobalToZone,
-            1 => StreamKind::ZoneToGlobal,
+            0 => KdsStreamDirection::GlobalToZone,
+            1 => KdsStreamDirection::ZoneToGlobal,
             _ => return Err(DecodeError::Lacks("a kind of stream")),
         },
         instance: claim.instance.into(),

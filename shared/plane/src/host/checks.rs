@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ursa_api::tokens::{TokenInfo, ZoneTokens};
+use ursa_api::tokens::{TokenInfo, ZoneTokenUsage};
 use ursa_backend::revocations;
 use ursa_diagnosis::{
     CheckFinding,
@@ -15,9 +15,9 @@ use ursa_diagnosis::{
     },
 };
 use ursa_model::{Resource, ZoneName};
-use ursa_questions::question::{self, DiagnosticQuery, HeldAction, QueryHandler, QueryReply};
+use ursa_questions::question::{self, DiagnosticQuery, DiagnosticQueryHandler, DiagnosticReply, PendingDeletionAction};
 use ursa_rest::SelfCheckSource;
-use ursa_runtime::{SharedRegistry, clock::ClockError};
+use ursa_runtime::{SharedMetricsRegistry, clock::ClockSkew};
 use ursa_state::{ControlPlaneRole, records::StoredRecord};
 use ursa_traffic::TrafficQuery;
 
@@ -27,18 +27,18 @@ use crate::{ControlPlane, backup, pending_deletions::PendingDeletions, tokens::W
 /// The checks that the program has added, with their names.
 pub(super) type AddedChecks = Arc<Mutex<Vec<(&'static str, Box<dyn Fn() -> Vec<CheckFinding> + Send>)>>>;
 
-pub(super) fn production_settings(config: &ProcessConfig) -> production::ProductionSettings {
+pub(super) fn production_settings(config: &ProcessConfig) -> production::ProductionCheckSettings {
     let encryption = &config.encryption;
     let has_file = encryption.key_file.as_ref().is_some_and(|file| !file.starts_with(&config.data_dir));
-    production::ProductionSettings {
+    production::ProductionCheckSettings {
         anonymous_reads: config.login.anonymous_reads,
         has_own_key: encryption.enabled && (has_file || encryption.key.is_some()),
-        ..production::ProductionSettings::default()
+        ..production::ProductionCheckSettings::default()
     }
 }
 
 /// Registers the metrics about the expiry of tokens, and returns their source.
-pub(super) fn watch_tokens(plane: &ControlPlane, registry: &SharedRegistry) -> WatchedTokens {
+pub(super) fn watch_tokens(plane: &ControlPlane, registry: &SharedMetricsRegistry) -> WatchedTokens {
     let tokens = WatchedTokens {
         plane: plane.clone(),
         in_use: Arc::default(),
@@ -100,7 +100,7 @@ impl ControlPlaneProcess {
                     .flat_map(|(name, check)| NamedCheckResult::all(name, check()))
                     .collect(),
                 tokens_in_use: watched.in_use(),
-                settings: production::ProductionSettings {
+                settings: production::ProductionCheckSettings {
                     last_backup: backup::last(&watched.plane.store.view()),
                     last_revocation: revocations::last_change(&catalog.durable, role == ControlPlaneRole::Global),
                     ..settings.clone()
@@ -117,13 +117,13 @@ impl ControlPlaneProcess {
                 let absent = ursa_rest::absent_zones(&catalog).into_iter().map(|zone| tokens::absent_zone(&zone));
                 state.more.extend(NamedCheckResult::all("zones", absent.collect()));
             }
-            let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockError::new));
+            let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockSkew::new));
             state.more.extend(NamedCheckResult::all("clocks", clocks.collect()));
             let pending = pending.clone();
             Box::pin(async move {
                 match role {
                     ControlPlaneRole::Global => state.deletions = pending.list().await.ok(),
-                    ControlPlaneRole::Zone => state.held = Some(pending.held("", HeldAction::List)),
+                    ControlPlaneRole::Zone => state.held = Some(pending.held("", PendingDeletionAction::List)),
                 }
                 state
             })
@@ -131,7 +131,7 @@ impl ControlPlaneProcess {
     }
 
     /// Returns the respondent for the questions of the global control plane. It passes the questions about proxies on to `proxies`.
-    pub fn global_query_handler(&self, zone: &ZoneName, proxies: Arc<dyn QueryHandler>) -> Arc<dyn QueryHandler> {
+    pub fn global_query_handler(&self, zone: &ZoneName, proxies: Arc<dyn DiagnosticQueryHandler>) -> Arc<dyn DiagnosticQueryHandler> {
         Arc::new(ZoneAnswers {
             zone: zone.to_string(),
             plane: self.plane.clone(),
@@ -148,15 +148,15 @@ struct ZoneAnswers {
     plane: ControlPlane,
     state: SelfCheckSource,
     pending: PendingDeletions,
-    proxies: Arc<dyn QueryHandler>,
+    proxies: Arc<dyn DiagnosticQueryHandler>,
 }
 
-impl QueryHandler for ZoneAnswers {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> question::ReplyFuture {
+impl DiagnosticQueryHandler for ZoneAnswers {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> question::DiagnosticReplyFuture {
         self.proxies.ask(dataplane, question)
     }
 
-    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
+    fn traffic(&self, query: TrafficQuery) -> question::ZoneTrafficFuture {
         self.proxies.traffic(query)
     }
 
@@ -181,13 +181,13 @@ impl QueryHandler for ZoneAnswers {
                     for name in of_proxies.flat_map(|token| &mut token.used_by.names) {
                         *name = format!("{name} in {zone}");
                     }
-                    vec![(zone, ZoneTokens(tokens).reply_to(&asked))]
+                    vec![(zone, ZoneTokenUsage(tokens).reply_to(&asked))]
                 })
             }
             DiagnosticQuery::Held(asked) => {
                 let action = asked.action;
                 let held = self.pending.held(&zone, action);
-                if matches!(action, HeldAction::Confirm(_) | HeldAction::Keep) && held.count > 0 {
+                if matches!(action, PendingDeletionAction::Confirm(_) | PendingDeletionAction::Keep) && held.count > 0 {
                     tracing::info!(
                         ?action,
                         held.confirmed,

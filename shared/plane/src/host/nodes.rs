@@ -7,11 +7,11 @@ use tracing::info;
 use ursa_model::Kind;
 use ursa_runtime::{
     Readiness,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
-use ursa_state::{ObservedTier, events::EventRecorder};
+use ursa_state::{ObservedStateStore, events::EventRecorder};
 use ursa_store::{Store, local::LocalDb};
-use ursa_sync::StreamClaims;
+use ursa_sync::KdsStreamClaims;
 
 use super::ProcessConfig;
 use crate::{
@@ -30,9 +30,9 @@ pub(super) async fn group_of(
     store: &Store,
     readiness: &Readiness,
     back: &TaskGroup,
-) -> (ObservedTier, ObservedStateReplicator) {
-    let claims = StreamClaims::new(format!("{}-{instance_id}", config.node_id));
-    let observed = ObservedTier::of_node(config.node_id, Arc::new(ByClaims::new(claims.clone())));
+) -> (ObservedStateStore, ObservedStateReplicator) {
+    let claims = KdsStreamClaims::new(format!("{}-{instance_id}", config.node_id));
+    let observed = ObservedStateStore::of_node(config.node_id, Arc::new(ByClaims::new(claims.clone())));
     let (asked, ready) = (store.clone(), readiness.clone());
     let about = About {
         timing,
@@ -44,14 +44,22 @@ pub(super) async fn group_of(
 }
 
 /// Loads the observed state from the last checkpoint, and spawns the task that writes new checkpoints.
-async fn observe(tasks: &TaskGroup, group: &ObservedStateReplicator, observed: &ObservedTier, local: Option<&LocalDb>, files: PathBuf) {
+async fn observe(
+    tasks: &TaskGroup,
+    group: &ObservedStateReplicator,
+    observed: &ObservedStateStore,
+    local: Option<&LocalDb>,
+    files: PathBuf,
+) {
     if let Some(local) = local {
         let checkpoint = Checkpoint::load(local.clone(), files, observed).await;
         let observed = observed.clone();
-        tasks.spawn("observed-checkpoint", OnExit::Shutdown, |cancel| checkpoint.run(observed, cancel));
+        tasks.spawn("observed-checkpoint", TaskExitPolicy::Shutdown, |cancel| {
+            checkpoint.run(observed, cancel)
+        });
     }
     let sweeping = group.clone();
-    tasks.spawn("observed-sweep", OnExit::Shutdown, |cancel| sweeping.sweep(cancel));
+    tasks.spawn("observed-sweep", TaskExitPolicy::Shutdown, |cancel| sweeping.sweep(cancel));
 }
 
 /// Serves the other nodes' requests: Raft calls, observed state, quotas and events.
@@ -81,7 +89,7 @@ pub(super) fn follow(tasks: &TaskGroup, store: &Store, group: Option<&ObservedSt
         return;
     };
     let owner = tasks.clone();
-    tasks.spawn("observed-peers", OnExit::Shutdown, move |cancel| async move {
+    tasks.spawn("observed-peers", TaskExitPolicy::Shutdown, move |cancel| async move {
         let mut others = peers.watch_others();
         let mut followed = BTreeSet::new();
         loop {
@@ -90,11 +98,11 @@ pub(super) fn follow(tasks: &TaskGroup, store: &Store, group: Option<&ObservedSt
                 let ways = now.iter().copied().filter(|via| *via != node);
                 let ways: Vec<_> = ways.map(|via| (via, peers.channel(via))).collect();
                 let through = group.clone();
-                owner.spawn("observed-through-peer", OnExit::Shutdown, move |cancel| {
+                owner.spawn("observed-through-peer", TaskExitPolicy::Shutdown, move |cancel| {
                     through.follow_through(node, ways, cancel)
                 });
                 let (channel, group) = (peers.channel(node), group.clone());
-                owner.spawn("observed-from-peer", OnExit::Shutdown, move |cancel| {
+                owner.spawn("observed-from-peer", TaskExitPolicy::Shutdown, move |cancel| {
                     group.follow(node, channel, cancel)
                 });
             }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use ursa_backend::ApiBackend;
 use ursa_model::ZoneName;
-use ursa_runtime::{tasks::OnExit, throttle::LogThrottle};
-use ursa_sync::{ClientStatus, ZoneAuth, client::EventUploader, events::ZoneEventListener, quotas::QuotaGrantor};
+use ursa_runtime::{tasks::TaskExitPolicy, throttle::LogThrottle};
+use ursa_sync::{KdsClientStatus, ZoneAuth, client::EventUploader, events::ZoneEventListener, quotas::QuotaGrantor};
 
 use super::ControlPlaneProcess;
 use crate::{
@@ -33,14 +33,14 @@ impl ControlPlaneProcess {
     /// Exposes pending deletions in the REST API, where administrators can confirm or cancel them.
     pub fn show_pending_deletions(&self, deletions: ursa_sync::DeletionRegistry) {
         let (watched, to) = (deletions.clone(), self.events.clone());
-        self.tasks.spawn("events-of-deletions", OnExit::Ignore, |cancel| {
+        self.tasks.spawn("events-of-deletions", TaskExitPolicy::Ignore, |cancel| {
             zones::watch_deletions(watched, to, cancel)
         });
         self.pending_deletions.set(deletions);
     }
 
     /// Lets the REST API forward queries about a proxy to the proxy's zone. This also works if that zone is connected to another node.
-    pub fn ask_zones(&self, lines: ursa_sync::server::QuestionStreams) {
+    pub fn ask_zones(&self, lines: ursa_sync::server::DiagnosticQueryStreams) {
         let questions = ZoneQuestions::new(lines, self.plane.store.clone());
         if let Some(group) = &self.group {
             group.serve_questions(questions.clone());
@@ -52,7 +52,7 @@ impl ControlPlaneProcess {
     pub fn supervise_rollouts(&self) {
         let plane = self.plane.clone();
         self.tasks
-            .spawn("rollouts", OnExit::Shutdown, |cancel| rollouts::run(plane, cancel));
+            .spawn("rollouts", TaskExitPolicy::Shutdown, |cancel| rollouts::run(plane, cancel));
     }
 
     /// Returns the quotas that all zones share. The Raft leader of the global control plane counts their use.
@@ -72,7 +72,7 @@ impl ControlPlaneProcess {
     pub fn forward_warnings(&self, zone: &ZoneName, global: EventUploader) {
         let Some(events) = self.plane.events() else { return };
         let (zone, store) = (zone.clone(), self.plane.store.clone());
-        self.tasks.spawn("events-for-global", OnExit::Ignore, |cancel| {
+        self.tasks.spawn("events-for-global", TaskExitPolicy::Ignore, |cancel| {
             forward::run(events, global, store, zone, cancel)
         });
     }
@@ -87,9 +87,9 @@ impl ControlPlaneProcess {
     }
 
     /// Reports the state of the zone's connection to the global.
-    pub fn watch_global(&self, zone: &ZoneName, status: watch::Receiver<ClientStatus>) {
+    pub fn watch_global(&self, zone: &ZoneName, status: watch::Receiver<KdsClientStatus>) {
         let (zone, to) = (zone.to_string(), self.events.clone());
-        self.tasks.spawn("events-of-global", OnExit::Ignore, |cancel| {
+        self.tasks.spawn("events-of-global", TaskExitPolicy::Ignore, |cancel| {
             zones::watch_global(status, zone, to, cancel)
         });
     }

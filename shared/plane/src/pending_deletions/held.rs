@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use ursa_api::deletions::{BackupDifference, HeldDrain, HeldResource, HeldResources};
+use ursa_api::deletions::{BackupDifference, HeldDrain, ResourcePendingDeletion, ZonePendingDeletions};
 use ursa_model::{Kind, Resource, ResourceKey, drain::TrafficShift, labels, share};
-use ursa_questions::question::HeldAction;
+use ursa_questions::question::PendingDeletionAction;
 use ursa_state::{
     StoreView,
-    records::{self, RecordKind, StoredRecord},
+    records::{self, InternalRecordKind, StoredRecord},
 };
 use ursa_sync::{
     deletions::{GLOBAL, PendingDeletionInfo},
@@ -23,9 +23,9 @@ const MAX_EXPORTED: usize = 5_000;
 const MAX_EXPORTED_BYTES: usize = 2 * 1024 * 1024;
 
 /// Describes the first `limit` pending changes of each kind. Each comes with the stored resource, or else with the backup's version.
-pub(super) fn describe(view: &StoreView, pending: &[PendingDeletionInfo], limit: usize) -> Vec<(HeldResource, Arc<Resource>)> {
+pub(super) fn describe(view: &StoreView, pending: &[PendingDeletionInfo], limit: usize) -> Vec<(ResourcePendingDeletion, Arc<Resource>)> {
     let rollouts = Vec::from_iter(
-        RecordKind::Rollout
+        InternalRecordKind::Rollout
             .list(view)
             .filter_map(|config| RolloutRecord::parse(config).ok()),
     );
@@ -42,14 +42,16 @@ pub(super) fn describe(view: &StoreView, pending: &[PendingDeletionInfo], limit:
         // A zone gives both labels to its resources. A user of the global control plane may set the zone alone.
         let zone = resource.zone().filter(|_| resource.label(labels::ENV).is_some());
         let sender = rollouts.iter().find(|rollout| zone.is_none() && rollout.changes(resource)).cloned();
-        let own = || (RecordKind::of(key) == Some(RecordKind::Rollout)).then(|| RolloutRecord::parse(resource).unwrap_or_default());
+        let own = || {
+            (InternalRecordKind::of(key) == Some(InternalRecordKind::Rollout)).then(|| RolloutRecord::parse(resource).unwrap_or_default())
+        };
         let rollout = sender.or_else(own).map(|rollout| rollout.name);
         // An unreadable drain is listed as a plain Config, which a restore leaves out.
         let drain = records::drained_zone(resource).and_then(|zone| {
             let (zone, shift) = (zone.to_owned(), TrafficShift::parse(resource).ok()?);
             Some(HeldDrain { zone, shift })
         });
-        let held = HeldResource {
+        let held = ResourcePendingDeletion {
             kind: resource.kind().name().to_owned(),
             mesh: resource.mesh().to_owned(),
             name: resource.display_name().to_owned(),
@@ -69,10 +71,10 @@ pub(super) fn describe(view: &StoreView, pending: &[PendingDeletionInfo], limit:
 
 impl PendingDeletions {
     /// Carries out `action` in this zone, and lists the resources that the zone held before.
-    pub(crate) fn held(&self, zone: &str, action: HeldAction) -> HeldResources {
-        let mut held = HeldResources {
+    pub(crate) fn held(&self, zone: &str, action: PendingDeletionAction) -> ZonePendingDeletions {
+        let mut held = ZonePendingDeletions {
             zone: zone.to_owned(),
-            ..HeldResources::default()
+            ..ZonePendingDeletions::default()
         };
         let Some(deletions) = self.deletions.get() else { return held };
         let (pending, view) = (deletions.list(), self.plane.store.view());
@@ -88,11 +90,11 @@ impl PendingDeletions {
             .iter()
             .any(|of_kind| of_kind.kept || of_kind.wait != DeletionHoldReason::Grace);
         match action {
-            HeldAction::Confirm(kind) => held.confirmed = deletions.confirm(GLOBAL, kind).unwrap_or(0),
-            HeldAction::Keep if held.count > 0 => deletions.keep(GLOBAL, true),
-            HeldAction::Keep | HeldAction::List | HeldAction::Export => {}
+            PendingDeletionAction::Confirm(kind) => held.confirmed = deletions.confirm(GLOBAL, kind).unwrap_or(0),
+            PendingDeletionAction::Keep if held.count > 0 => deletions.keep(GLOBAL, true),
+            PendingDeletionAction::Keep | PendingDeletionAction::List | PendingDeletionAction::Export => {}
         }
-        if action != HeldAction::Export {
+        if action != PendingDeletionAction::Export {
             all.sort_by_key(|(item, _)| (item.drain.is_none(), !item.directs_calls(), item.rollout.is_none()));
             held.items = all.into_iter().take(MAX_NAMES).map(|(item, _)| item).collect();
             return held;
@@ -103,10 +105,10 @@ impl PendingDeletions {
 }
 
 /// Returns the held resources that fit into one export, with their contents.
-fn export(view: &StoreView, mut all: Vec<(HeldResource, Arc<Resource>)>) -> Vec<HeldResource> {
+fn export(view: &StoreView, mut all: Vec<(ResourcePendingDeletion, Arc<Resource>)>) -> Vec<ResourcePendingDeletion> {
     // Export the resources that a restore can store first, so that a repeated restore gets the rest. A Mesh and its signing key must
     // be in the first export.
-    let is_left_out = |item: &HeldResource| !item.zone.is_empty() || item.rollout.is_some();
+    let is_left_out = |item: &ResourcePendingDeletion| !item.zone.is_empty() || item.rollout.is_some();
     all.sort_by_key(|(item, resource)| (is_left_out(item), resource.kind() != Kind::Mesh, resource.kind() != Kind::Secret));
     // Beside an unreadable record, any resource may come from a rollout that never passed its gates.
     let is_known = RolloutRecord::unreadable(view).is_empty();
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     /// Returns the export of a zone that holds one record.
-    fn exported(name: &str, text: &str) -> HeldResource {
+    fn exported(name: &str, text: &str) -> ResourcePendingDeletion {
         let view = StoreView::default()
             .preview(vec![WriteOp::Put(records::put(WritingControlPlane::Global, name, text).unwrap())])
             .unwrap()

@@ -49,7 +49,7 @@ fn shadow_policies_count_only_when_asked_for() {
     );
     let policies = PolicyIndex::from_iter([shadow]);
     assert_eq!(matched(&policies), matched(&PolicyIndex::default()));
-    let shown = match_proxy_with(&policies, &destinations(), &frontend(), MESH, ShadowPolicies::Included);
+    let shown = match_proxy_with(&policies, &destinations(), &frontend(), MESH, ShadowPolicyMode::Included);
     assert_eq!(connect(&shown).as_deref(), Some("1s"));
 }
 

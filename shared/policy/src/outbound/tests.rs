@@ -35,7 +35,7 @@ fn of_timeouts(policies: &[(&str, Value)]) -> ProxyPolicies {
     matched(&timeouts.collect())
 }
 
-fn timeouts(matched: &ProxyPolicies) -> &ResourceRules {
+fn timeouts(matched: &ProxyPolicies) -> &OutboundResourceRules {
     &matched.outbound[&Kind::MeshTimeout]
 }
 

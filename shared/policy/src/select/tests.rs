@@ -64,7 +64,7 @@ fn policy_selects_listeners_and_proxies_without_inbounds() {
     let gateway = dataplane(&[], json!({"gateway": {"type": "DELEGATED"}}));
     assert_eq!(
         selects(&policy, None, &gateway),
-        Ok(SelectedSections {
+        Ok(SelectedProxySections {
             sections: BTreeSet::new(),
             whole: true
         })

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
 use tokio::sync::{mpsc, oneshot};
-use ursa_runtime::{OnExit, TaskGroup};
+use ursa_runtime::{TaskExitPolicy, TaskGroup};
 
 use super::MAX_BODY;
 use crate::http1::{Connection, Error};
@@ -21,7 +21,7 @@ impl Pinned {
                 drop(caller.send(connection.exchange(request, MAX_BODY).await));
             }
         };
-        tasks.spawn("envoy-admin", OnExit::Ignore, |cancel| async move {
+        tasks.spawn("envoy-admin", TaskExitPolicy::Ignore, |cancel| async move {
             cancel.run_until_cancelled(serve).await;
         });
         Self(sender)

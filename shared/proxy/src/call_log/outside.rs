@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
-use ursa_traffic::outside::{OutsideHost, OutsideProtocol, is_hostname};
+use ursa_traffic::outside::{DetectedPassthroughProtocol, PassthroughHostTraffic, is_hostname};
 
 use crate::admin::{EnvoyAdminClient, Error};
 
@@ -30,7 +30,7 @@ type Name = (String, u128);
 
 #[derive(Default)]
 struct State {
-    hosts: Vec<OutsideHost>,
+    hosts: Vec<PassthroughHostTraffic>,
     /// The names of each address, newest first. A full map replaces `older_names`.
     names: HashMap<IpAddr, Vec<Name>>,
     older_names: HashMap<IpAddr, Vec<Name>>,
@@ -47,16 +47,20 @@ impl State {
     }
 
     /// Adds the counts in `host`. `way` is the name of the connection's filter chain or cluster.
-    fn add(&mut self, (to, start_ms): (SocketAddr, u128), way: &str, sni: &str, mut host: OutsideHost) {
+    fn add(&mut self, (to, start_ms): (SocketAddr, u128), way: &str, sni: &str, mut host: PassthroughHostTraffic) {
         let is_http = way
             .strip_prefix(ALLOWED)
             .is_some_and(|rest| rest.starts_with("http") || rest.starts_with("grpc"));
         let earlier = self.names_of(to.ip()).iter().filter(|(_, since)| *since <= start_ms);
         let (mut names, protocol) = match is_hostname(sni) {
-            true => (vec![sni.to_ascii_lowercase()], OutsideProtocol::Tls),
+            true => (vec![sni.to_ascii_lowercase()], DetectedPassthroughProtocol::Tls),
             false => (
                 earlier.map(|(name, _)| name.clone()).collect(),
-                if is_http { OutsideProtocol::Http } else { OutsideProtocol::Unknown },
+                if is_http {
+                    DetectedPassthroughProtocol::Http
+                } else {
+                    DetectedPassthroughProtocol::Unknown
+                },
             ),
         };
         names.extend(names.is_empty().then(|| to.ip().to_string()));
@@ -92,11 +96,11 @@ impl OutsideHosts {
         // The other chains take connections to services of the mesh, or to Envoy itself.
         let is_blocked = ["", "blocked"].contains(&chain);
         if let (Ok(to), true) = (address.parse(), is_allowed || is_blocked) {
-            let host = OutsideHost {
+            let host = PassthroughHostTraffic {
                 connections: 1,
                 failed: (is_allowed && flags.contains("UF")).into(),
                 blocked: is_blocked.into(),
-                ..OutsideHost::default()
+                ..PassthroughHostTraffic::default()
             };
             self.0.lock().add((to, start.parse().unwrap_or(u128::MAX)), chain, sni, host);
         }
@@ -111,16 +115,19 @@ impl OutsideHosts {
             let is_outside = cluster.starts_with(ALLOWED) || cluster.starts_with("self_transparentproxy_passthrough_outbound_");
             let to = address.parse().ok().filter(|_| is_outside && count != "0")?;
             let sni = cluster.strip_prefix("meshpassthrough_tls_").and_then(|rest| rest.rsplit_once('_'));
-            self.0
-                .lock()
-                .add((to, u128::MAX), cluster, sni.map_or("", |(name, _)| name), OutsideHost::default());
+            self.0.lock().add(
+                (to, u128::MAX),
+                cluster,
+                sni.map_or("", |(name, _)| name),
+                PassthroughHostTraffic::default(),
+            );
             Some(())
         };
         admin.lines(ENDPOINTS, |line| open(line).unwrap_or_default()).await
     }
 
     /// Returns the hosts since the last call.
-    pub(crate) fn take(&self) -> Vec<OutsideHost> {
+    pub(crate) fn take(&self) -> Vec<PassthroughHostTraffic> {
         std::mem::take(&mut self.0.lock().hosts)
     }
 }

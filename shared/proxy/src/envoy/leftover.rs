@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 use tracing::{info, warn};
 use ursa_runtime::lease::within;
-use ursa_runtime::lock::DataLock;
+use ursa_runtime::lock::DataFolderLock;
 use ursa_runtime::{CancellationToken, heartbeat};
 
 /// Names of temporary working folders begin with this.
@@ -128,7 +128,8 @@ fn is_left_behind(folder: &Path, work_dir: &Path, node: &str) -> bool {
             .file_name()
             .is_some_and(|name| name.as_bytes().starts_with(TEMPORARY.as_bytes()))
     };
-    is_ours || (is_temporary() && is_private(folder) && node_in(folder).is_some_and(|id| id == node) && DataLock::acquire(folder).is_ok())
+    is_ours
+        || (is_temporary() && is_private(folder) && node_in(folder).is_some_and(|id| id == node) && DataFolderLock::acquire(folder).is_ok())
 }
 
 /// Whether only the current user can write to the folder. This matters because locking the folder writes a file in it, and that write would
@@ -242,7 +243,7 @@ mod tests {
             start(&program, &open, node),
         ];
         std::fs::set_permissions(&open, std::fs::Permissions::from_mode(0o777)).unwrap();
-        let _lock = DataLock::acquire(&held).unwrap();
+        let _lock = DataFolderLock::acquire(&held).unwrap();
         end(&work_dir, node, Duration::from_millis(500)).await;
         for mut process in ended {
             // On a busy machine, a killed process may need more than half a second to disappear.

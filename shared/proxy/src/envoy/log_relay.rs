@@ -16,7 +16,7 @@ use prometheus_client::metrics::counter::Counter;
 use tracing::warn;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::LogThrottle;
-use ursa_runtime::{CancellationToken, OnExit, TaskGroup};
+use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup};
 
 use super::log::{LINE_CHARS, REDACTED, TAIL_LINES, quote};
 use super::refusal;
@@ -82,8 +82,10 @@ impl LogRelay {
         let (reading, writing) = (shared.clone(), shared.clone());
         // Envoy's bootstrap keeps the first token when the token is replaced.
         let first = token.get();
-        tasks.spawn_thread("envoy-log-read", OnExit::Ignore, move |_| reading.read(reader, first, &token))?;
-        tasks.spawn_thread("envoy-log-write", OnExit::Ignore, move |_| writing.write(output))?;
+        tasks.spawn_thread("envoy-log-read", TaskExitPolicy::Ignore, move |_| {
+            reading.read(reader, first, &token)
+        })?;
+        tasks.spawn_thread("envoy-log-write", TaskExitPolicy::Ignore, move |_| writing.write(output))?;
         Ok(Self {
             pipe: Arc::new(Mutex::new(Some(writer))),
             shared,

@@ -19,7 +19,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use ursa_runtime::{OnExit, TaskGroup};
+use ursa_runtime::{TaskExitPolicy, TaskGroup};
 
 use super::guard::GUARD_COMMAND;
 use super::log::EnvoyLogTarget;
@@ -253,7 +253,7 @@ impl EnvoyProcess {
             }
         };
         tasks
-            .spawn_thread("envoy-parent", OnExit::Ignore, watch)
+            .spawn_thread("envoy-parent", TaskExitPolicy::Ignore, watch)
             .map_err(StartError::Thread)?;
         let pid = start.await.map_err(|_| StartError::Lost)?;
         let pid = pid.map_err(|source| StartError::Spawn { envoy, source })?;

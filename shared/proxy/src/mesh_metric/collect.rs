@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::sync::watch;
 use tracing::warn;
-use ursa_runtime::SharedRegistry;
+use ursa_runtime::SharedMetricsRegistry;
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::LogThrottle;
@@ -48,7 +48,7 @@ pub struct MetricsCollector {
     pub settings: watch::Receiver<Arc<ScrapeSettings>>,
     pub phases: watch::Receiver<SupervisorPhase>,
     /// This program's own metrics.
-    pub registry: SharedRegistry,
+    pub registry: SharedMetricsRegistry,
     /// Whether connections to the application are redirected to Envoy. If so, a scrape must connect from Envoy's own source address to
     /// reach the application directly.
     pub redirected: bool,
@@ -73,7 +73,7 @@ impl MetricsCollector {
     pub fn new(
         settings: watch::Receiver<Arc<ScrapeSettings>>,
         phases: watch::Receiver<SupervisorPhase>,
-        registry: SharedRegistry,
+        registry: SharedMetricsRegistry,
         redirected: bool,
     ) -> Self {
         Self {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tracing::{info, warn};
-use ursa_runtime::{CancellationToken, OnExit, SharedRegistry, TaskGroup};
+use ursa_runtime::{CancellationToken, SharedMetricsRegistry, TaskExitPolicy, TaskGroup};
 
 use crate::control_plane::{DnsTableWatcher, METRICS};
 use crate::hot_restart::InheritableSockets;
@@ -34,7 +34,7 @@ use settings::{MeshMetricSettings, ScrapeSettings};
 pub struct MetricsContext {
     /// The task group for the metrics tasks. At shutdown, it stops after Envoy has exited.
     pub tasks: TaskGroup,
-    pub registry: SharedRegistry,
+    pub registry: SharedMetricsRegistry,
     /// Source of the MeshMetric settings.
     pub feed: DnsTableWatcher,
     /// The supervisor's current phase.
@@ -74,17 +74,19 @@ pub fn start(site: MetricsContext) {
     match sockets.unix(&socket) {
         Ok(listener) => {
             let (collector, owner) = (collector.clone(), tasks.clone());
-            tasks.spawn("metrics", OnExit::Shutdown, |cancel| {
+            tasks.spawn("metrics", TaskExitPolicy::Shutdown, |cancel| {
                 sockets.in_turn(cancel.clone(), serve::run(listener, collector, owner, cancel))
             });
         }
         // The proxy keeps running without metrics.
         Err(error) => warn!(socket = %socket.display(), %error, "metrics for Prometheus cannot be served"),
     }
-    tasks.spawn("metrics-push", OnExit::Ignore, |cancel| {
+    tasks.spawn("metrics-push", TaskExitPolicy::Ignore, |cancel| {
         push::run(collector, service, pushes, cancel)
     });
-    tasks.spawn("metrics-settings", OnExit::Ignore, |cancel| follow(feed, phases, newest, cancel));
+    tasks.spawn("metrics-settings", TaskExitPolicy::Ignore, |cancel| {
+        follow(feed, phases, newest, cancel)
+    });
 }
 
 /// Watches the settings once Envoy has started. The control plane knows a proxy only after its Envoy connects.

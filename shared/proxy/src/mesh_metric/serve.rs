@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
-use ursa_runtime::{Backoff, CancellationToken, OnExit, TaskGroup};
+use ursa_runtime::{Backoff, CancellationToken, TaskExitPolicy, TaskGroup};
 
 use super::collect::MetricsCollector;
 use super::exposition;
@@ -56,7 +56,7 @@ pub async fn run(listener: UnixListener, collector: Arc<MetricsCollector>, tasks
                 backoff.reset();
                 let Ok(slot) = slots.clone().try_acquire_owned() else { continue };
                 let collector = collector.clone();
-                tasks.spawn("metrics-connection", OnExit::Contain, |cancel| async move {
+                tasks.spawn("metrics-connection", TaskExitPolicy::Contain, |cancel| async move {
                     tokio::select! {
                         () = cancel.cancelled() => {}
                         () = answer(stream, collector) => {}

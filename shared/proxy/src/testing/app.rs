@@ -5,7 +5,7 @@ use axum::Router;
 use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use ursa_runtime::{OnExit, TaskGroup, serve};
+use ursa_runtime::{TaskExitPolicy, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
 
 /// Body of every answer.
@@ -39,7 +39,7 @@ impl FakeApp {
         };
         let app = Router::new().route("/", get(|| async { BODY })).route("/slow", get(slow));
         let owner = tasks.clone();
-        tasks.spawn("app", OnExit::Ignore, |cancel| {
+        tasks.spawn("app", TaskExitPolicy::Ignore, |cancel| {
             serve::http(listener, app, serve::ListenerLimits::default(), owner, cancel)
         });
         Self { address, waiting, release }

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use ursa_runtime::tls::ServerTls;
-use ursa_runtime::{OnExit, TaskGroup, serve, tls};
+use ursa_runtime::{TaskExitPolicy, TaskGroup, serve, tls};
 use ursa_test_kit::network;
 
 mod app;
@@ -115,7 +115,7 @@ impl FakeControlPlane {
             ..serve::ListenerLimits::default()
         };
         let (config, owner) = (server.server_config(&["http/1.1"]), tasks.clone());
-        tasks.spawn("fake-control-plane", OnExit::Ignore, |cancel| {
+        tasks.spawn("fake-control-plane", TaskExitPolicy::Ignore, |cancel| {
             serve::https(listener, config, app, limits, owner, cancel)
         });
         let ca_pem = server.ca_pem().to_owned();

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use ursa_proxy::control_plane::{BootstrapRequest, ControlPlaneClient, Error, RetrySchedule, RetryableFailure};
 use ursa_runtime::error::ErrorChain;
-use ursa_runtime::{CancellationToken, OnExit, TaskGroup, serve, tls};
+use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup, serve, tls};
 use ursa_test_kit::network;
 
 const YAML: &str = "admin: {address: {pipe: {path: /run/w/a.sock}}}\n";
@@ -147,7 +147,7 @@ async fn wrong_port_is_named_in_the_error() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());
     let (config, owner) = (server.server_config(&["h2"]), fixture.tasks.clone());
-    fixture.tasks.spawn("zone-sync", OnExit::Ignore, |cancel| {
+    fixture.tasks.spawn("zone-sync", TaskExitPolicy::Ignore, |cancel| {
         serve::https(
             listener,
             config,

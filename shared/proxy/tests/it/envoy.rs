@@ -18,7 +18,7 @@ use ursa_proxy::token::DataplaneToken;
 use ursa_proxy::{EnvoyAdminClient, EnvoySupervisor, ProxyConfig, ProxySpec};
 use ursa_runtime::config::RedactedValue;
 use ursa_runtime::error::ErrorChain;
-use ursa_runtime::{CancellationToken, OnExit, Readiness, TaskGroup, serve};
+use ursa_runtime::{CancellationToken, Readiness, TaskExitPolicy, TaskGroup, serve};
 use ursa_test_kit::{network, patience, wait};
 
 struct Proxy {
@@ -46,7 +46,7 @@ impl Proxy {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let ready = listener.local_addr().unwrap();
         let (router, owner) = (readiness::router(phases.clone(), Readiness::new()), tasks.clone());
-        tasks.spawn("readiness", OnExit::Ignore, |cancel| {
+        tasks.spawn("readiness", TaskExitPolicy::Ignore, |cancel| {
             serve::http(listener, router, serve::ListenerLimits::default(), owner, cancel)
         });
 

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use ursa_proxy::control_plane::{BootstrapRequest, ControlPlaneClient, DnsTable, DnsTableWatcher, RetrySchedule};
 use ursa_proxy::token::DataplaneToken;
 use ursa_runtime::config::RedactedValue;
-use ursa_runtime::{CancellationToken, OnExit, TaskGroup};
+use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup};
 use ursa_test_kit::wait;
 
 const BACKEND: &str = "backend.svc.mesh.local";
@@ -55,7 +55,7 @@ impl Fixture {
             DataplaneToken::new(Some(RedactedValue::new("ey.J.w".to_owned()))),
         );
         let tables = self.tables.clone();
-        self.tasks.spawn("names", OnExit::Ignore, |cancel| async move {
+        self.tasks.spawn("names", TaskExitPolicy::Ignore, |cancel| async move {
             feed.follow(|names| tables.lock().push(names), &cancel).await;
         });
     }

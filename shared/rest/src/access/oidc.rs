@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 use ursa_backend::ADMIN;
-use ursa_pki::token::{self, provider::ProviderKeys};
+use ursa_pki::token::{self, provider::OidcProviderKeys};
 use ursa_runtime::{
     error::ErrorChain,
     lease::Deadline,
@@ -88,7 +88,7 @@ enum NoKeys {
 pub struct OidcVerifier {
     settings: OidcSettings,
     web: HttpsFetcher,
-    keys: RwLock<ProviderKeys>,
+    keys: RwLock<OidcProviderKeys>,
     /// When the keys may be fetched again. The lock is held during a fetch.
     next: Mutex<Next>,
     /// The users for whom a missing groups claim was logged since the provider's keys were last fetched.
@@ -126,7 +126,7 @@ impl OidcVerifier {
     #[cfg(test)]
     pub(crate) fn knowing(settings: OidcSettings, keys: &Value) -> Self {
         let provider = Self::new(settings).expect("it needs no file");
-        *provider.keys.write() = ProviderKeys::read(keys.to_string().as_bytes()).expect("a set of keys");
+        *provider.keys.write() = OidcProviderKeys::read(keys.to_string().as_bytes()).expect("a set of keys");
         provider.next.try_lock().expect("nobody asks yet").regular = Deadline::after(REFRESH);
         provider
     }
@@ -184,7 +184,7 @@ impl OidcVerifier {
         }
     }
 
-    async fn fetch(&self) -> Result<ProviderKeys, NoKeys> {
+    async fn fetch(&self) -> Result<OidcProviderKeys, NoKeys> {
         let issuer = &self.settings.issuer_url;
         let at = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let about: Value = serde_json::from_slice(&self.web.get(&at).await?).unwrap_or_default();
@@ -197,7 +197,7 @@ impl OidcVerifier {
             return Err(NoKeys::Issuer { at, named, configured });
         }
         let document = self.web.get(keys).await?;
-        ProviderKeys::read(&document).map_err(|error| NoKeys::Set(keys.to_owned(), error))
+        OidcProviderKeys::read(&document).map_err(|error| NoKeys::Set(keys.to_owned(), error))
     }
 
     /// The user that a token of the provider names.

@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 use ursa_backend::StoreUnavailable;
 use ursa_model::{FieldViolations, validate::FieldViolation};
-use ursa_questions::question::QueryError;
+use ursa_questions::question::DiagnosticQueryError;
 
 /// Maximum length of request text that an error quotes, in bytes.
 const MAX_TEXT: usize = 512;
@@ -234,13 +234,13 @@ impl Error {
     }
 
     /// A proxy, or the control plane of its zone, did not respond. The status code and title are the same as in Kuma.
-    pub(crate) fn no_answer(why: &QueryError) -> Self {
+    pub(crate) fn no_answer(why: &DiagnosticQueryError) -> Self {
         let status = match why {
-            QueryError::Unanswered(_) | QueryError::ZoneOffline(_) => StatusCode::BAD_REQUEST,
-            QueryError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            DiagnosticQueryError::Unanswered(_) | DiagnosticQueryError::ZoneOffline(_) => StatusCode::BAD_REQUEST,
+            DiagnosticQueryError::Busy => StatusCode::SERVICE_UNAVAILABLE,
         };
         let mut error = Self::new(status, "Could not execute admin operation", why.to_string());
-        error.0.retry_after = matches!(why, QueryError::Busy).then_some(RETRY_AFTER);
+        error.0.retry_after = matches!(why, DiagnosticQueryError::Busy).then_some(RETRY_AFTER);
         error
     }
 

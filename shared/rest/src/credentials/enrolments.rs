@@ -128,7 +128,7 @@ impl EnrolmentRequest {
         if name.is_empty() {
             found.add("name", "cannot be empty");
         } else if !name::is_dns1035_label(&name) {
-            found.add("name", name::InvalidName::NotLabel.to_string());
+            found.add("name", name::InvalidNameError::NotLabel.to_string());
         }
         let mesh = mesh_of(call, purpose, &mesh, &mut found);
         let life = life(&self.valid_for, Some(HOUR), &mut found);

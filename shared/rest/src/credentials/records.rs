@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use time::OffsetDateTime;
-use ursa_api::tokens::{TokenInfo, TokenKind, TokenList, TokenState, ZoneTokens};
+use ursa_api::tokens::{TokenInfo, TokenKind, TokenList, TokenState, ZoneTokenUsage};
 use ursa_backend::{bootstrap, keys};
 use ursa_diagnosis::check::tokens::{describe, of_users};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
@@ -129,7 +129,7 @@ pub fn absent_zones(catalog: &ResourceCatalog) -> BTreeSet<String> {
 pub(super) async fn list(call: &RequestContext) -> TokenList {
     let (in_use, missing) = match (&call.api().plane, call.api().site.is_global()) {
         (_, true) => {
-            let survey = call.survey::<ZoneTokens>(question::TokensQuery {}).await;
+            let survey = call.survey::<ZoneTokenUsage>(question::TokenUsageQuery {}).await;
             (survey.zones.into_iter().flat_map(|zone| zone.0).collect(), survey.missing)
         }
         (Some(state), false) => (state().await.tokens_in_use, Vec::new()),

@@ -12,10 +12,10 @@ use ursa_backend::{bootstrap, defaults, keys, revocations};
 use ursa_diagnosis::{
     check::tokens::describe,
     listed,
-    why::{self, MeshState},
+    why::{self, MeshDiagnosisState},
 };
 use ursa_model::{Kind, ResourceKey, ResourceOrigin, Timestamp, labels::K8S_NAMESPACE};
-use ursa_pki::token::{self, KeyMark, Revocations, SigningKey, UserClaims, VerifyingKey, stored::SecretPurpose};
+use ursa_pki::token::{self, Revocations, SigningKey, SigningKeyMarker, UserClaims, VerifyingKey, stored::TokenSecretPurpose};
 use ursa_runtime::error::ErrorChain;
 use ursa_state::{ApplyOutcome, ResourceCatalog, WriteOp, records::StoredRecord};
 use uuid::Uuid;
@@ -219,7 +219,7 @@ async fn remaining_calls(call: &RequestContext, mesh: &str, holders: BTreeSet<St
         call.api().site.zone_name().map(str::to_owned),
     );
     let warning = tokio::task::spawn_blocking(move || {
-        let state = MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
+        let state = MeshDiagnosisState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
         why::after_revocation(&state, |proxy| {
             let namespace = proxy.label(K8S_NAMESPACE).map(|namespace| format!(".{namespace}"));
             let name = format!("{}{}", proxy.display_name(), namespace.unwrap_or_default());
@@ -352,8 +352,8 @@ fn new_callers_token(call: &RequestContext, (key_id, key): &(String, SigningKey)
 fn mark_keys(call: &RequestContext, request: &KeyRotation, old: &[(u64, ResourceKey)]) -> Result<Option<WriteOp>, Error> {
     let mark = match (request.step, request.leaked) {
         (KeyRotationStep::Begin, false) => return Ok(None),
-        (KeyRotationStep::Begin, true) if request.kind != TokenKind::User => KeyMark::Leaked,
-        (_, false) => KeyMark::Removed,
+        (KeyRotationStep::Begin, true) if request.kind != TokenKind::User => SigningKeyMarker::Leaked,
+        (_, false) => SigningKeyMarker::Removed,
         (_, true) => {
             let why = "only begins a rotation for zones or proxies. End the tokens of users with --revoke-old";
             return Err(Error::invalid_field(INVALID, "leaked", why));
@@ -386,7 +386,7 @@ async fn rotate(call: RequestContext, body: TypedBody<KeyRotation>) -> HandlerRe
         .iter()
         .filter(|secret| site.is_global() || secret.origin() != Some(ResourceOrigin::Global));
     let numbered = numbered.filter_map(|secret| match family.purpose(secret.name())? {
-        SecretPurpose::Key { serial, .. } => Some((serial, secret.key.clone())),
+        TokenSecretPurpose::Key { serial, .. } => Some((serial, secret.key.clone())),
         _ => None,
     });
     let mut old: Vec<(u64, ResourceKey)> = numbered.collect();

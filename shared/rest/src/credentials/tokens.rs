@@ -18,7 +18,7 @@ use ursa_backend::{
 };
 use ursa_model::{FieldViolations, Kind, ResourceKey, duration::GoDuration, kind::access_role::AccessVerb, name};
 use ursa_pki::token::{
-    self, DataplaneClaims, IssueError, IssuedToken, TokenClaims, TokenSecretFamily, UnverifiedClaims, UserClaims, ValidatedToken,
+    self, DataplaneClaims, IssuedToken, TokenClaims, TokenIssueError, TokenSecretFamily, UnverifiedClaims, UserClaims, ValidatedToken,
     ZoneClaims, stored::NoSigningKey,
 };
 use ursa_runtime::error::ErrorChain;
@@ -130,7 +130,7 @@ async fn zone(call: RequestContext, body: TypedBody<ZoneTokenRequest>) -> RawHan
     if claims.zone.is_empty() {
         found.add("zone", "cannot be empty");
     } else if !name::is_dns1035_label(&claims.zone) {
-        found.add("zone", name::InvalidName::NotLabel.to_string());
+        found.add("zone", name::InvalidNameError::NotLabel.to_string());
     }
     if claims.scope.iter().any(|s| !matches!(s.as_str(), "cp" | "ingress" | "egress")) {
         found.add("scope", "must be any of: cp, ingress, egress");
@@ -313,7 +313,7 @@ impl From<String> for Subject {
 /// Why signing failed.
 enum Failure {
     Key(NoSigningKey),
-    Issue(IssueError),
+    Issue(TokenIssueError),
 }
 
 async fn issue<C: TokenClaims + Send + 'static>(
@@ -361,8 +361,8 @@ pub(super) async fn sign<C: TokenClaims + Send + 'static>(
             Ok(issued)
         }
         Ok(Err(Failure::Key(why))) => Err(no_key(call, C::KIND, &why, &mesh)),
-        Ok(Err(Failure::Issue(why @ (IssueError::TooLong | IssueError::Validity(_))))) => {
-            let field = if matches!(why, IssueError::TooLong) { "" } else { "validFor" };
+        Ok(Err(Failure::Issue(why @ (TokenIssueError::TooLong | TokenIssueError::Validity(_))))) => {
+            let field = if matches!(why, TokenIssueError::TooLong) { "" } else { "validFor" };
             Err(Error::invalid_field(INVALID, field, why.to_string()))
         }
         Ok(Err(Failure::Issue(why))) => {

@@ -1,12 +1,12 @@
 //! The parts of a key rotation that concern zones: what they get of the keys of proxy tokens, and the end of one zone's own keys.
 
-use ursa_api::tokens::{KeyRotation, KeyRotationStep, KeySharing, TokenChange, TokenInfo, TokenKind};
+use ursa_api::tokens::{KeyRotation, KeyRotationStep, SigningKeySharing, TokenChange, TokenInfo, TokenKind};
 use ursa_backend::{
     defaults,
     proxy_key::{self, ProxyTokenKey},
     proxy_signing,
 };
-use ursa_diagnosis::check::zone_secrets::OlderZones;
+use ursa_diagnosis::check::zone_secrets::ZonesNeedingPrivateKey;
 use ursa_model::kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED, is_withheld};
 use ursa_pki::token::LEEWAY;
 use ursa_state::WriteOp;
@@ -21,10 +21,12 @@ pub(super) fn check_sharing(call: &RequestContext, request: &KeyRotation) -> Res
         let why = "is only for a new key of the kind dataplane, at the global control plane";
         return Err(Error::invalid_field("Invalid request", "sharing", why));
     }
-    match OlderZones::of(&call.catalog).named() {
-        Some(zones) if sharing == KeySharing::PerZone && request.step == KeyRotationStep::Begin && !request.force => Err(Error::conflict(
-            format_args!("no new proxy could join {zones}: Kuma, and Ursa up to 0.5, need the private key. Upgrade first, or add --force"),
-        )),
+    match ZonesNeedingPrivateKey::of(&call.catalog).named() {
+        Some(zones) if sharing == SigningKeySharing::PerZone && request.step == KeyRotationStep::Begin && !request.force => {
+            Err(Error::conflict(format_args!(
+                "no new proxy could join {zones}: Kuma, and Ursa up to 0.5, need the private key. Upgrade first, or add --force"
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -36,17 +38,19 @@ pub(super) fn complete(call: &RequestContext, request: &KeyRotation, ops: &mut V
     }
     if request.step != KeyRotationStep::Begin {
         change.done += " Each zone removes its own old keys too, as soon as it is connected.";
-        change.warnings.extend(OlderZones::of(&call.catalog).named().map(|zones| {
-            format!(
-                "keys from before a zone joined stay valid in {zones}: there, delete the zone's own Secrets whose names contain \
+        change
+            .warnings
+            .extend(ZonesNeedingPrivateKey::of(&call.catalog).named().map(|zones| {
+                format!(
+                    "keys from before a zone joined stay valid in {zones}: there, delete the zone's own Secrets whose names contain \
                  dataplane-token-signing-key"
-            )
-        }));
+                )
+            }));
     }
     let Some(sharing) = request.sharing else { return };
     let (value, done) = match sharing {
-        KeySharing::PerZone => (GLOBAL_ONLY, " Each zone now signs with its own key."),
-        KeySharing::ShareWithZones => (
+        SigningKeySharing::PerZone => (GLOBAL_ONLY, " Each zone now signs with its own key."),
+        SigningKeySharing::ShareWithZones => (
             SHARED,
             " Every zone gets the private keys, and so can get the identities of all other zones.",
         ),
@@ -56,7 +60,7 @@ pub(super) fn complete(call: &RequestContext, request: &KeyRotation, ops: &mut V
         defaults::set_label(op, PRIVATE_KEY, value);
     }
     // Kuma needs the private half of the old keys too, to accept their tokens.
-    if sharing == KeySharing::ShareWithZones && request.step == KeyRotationStep::Begin {
+    if sharing == SigningKeySharing::ShareWithZones && request.step == KeyRotationStep::Begin {
         let old = ProxyTokenKey::all(&call.catalog.durable, &request.mesh);
         let withheld = old.iter().filter(|key| is_withheld(&key.secret.labels) && !key.is_public());
         ops.extend(withheld.map(|key| proxy_signing::relabel(key.secret, PRIVATE_KEY, SHARED)));

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Redirect};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde_json::Value;
-use ursa_api::index::{ApiIndex, MyAccess, WhoAmI};
+use ursa_api::index::{ApiIndex, CurrentUserAccess, WhoAmI};
 use ursa_backend::bootstrap::cluster_id;
 use ursa_model::{
     Kind,
@@ -84,11 +84,11 @@ async fn who_am_i(call: RequestContext) -> HandlerResult<WhoAmI> {
 /// `GET /who-am-i/access`: lists what the caller may do, in addition to the reads that everyone may do. If the query parameters `access`,
 /// `type`, `mesh` and `name` describe an action, the response also says whether that action is allowed. This check ignores role conditions
 /// on a resource's content.
-async fn my_access(call: RequestContext) -> HandlerResult<MyAccess> {
+async fn my_access(call: RequestContext) -> HandlerResult<CurrentUserAccess> {
     let admin = call.is_admin();
     let rules = call.roles().0.iter().flat_map(|role| role.rules.clone()).collect();
     let allowed = asked(&call)?.map(|action| admin || is_open(&action) || call.roles().allow(&action));
-    ok(&MyAccess { admin, rules, allowed })
+    ok(&CurrentUserAccess { admin, rules, allowed })
 }
 
 /// Whether everyone may perform the action.

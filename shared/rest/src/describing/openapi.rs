@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{examples, schemas};
 use crate::base::{ErrorBody, QueryParameter, parameters::WAIT_FOR_PROXIES};
-use crate::routing::{ApiOperation, BodySchema, RequiredRight, Shared};
+use crate::routing::{ApiOperation, BodySchema, RequiredPermission, Shared};
 
 pub(super) fn document(shared: &Shared) -> Value {
     let mut no_booleans = ReplaceBoolSchemas::default();
@@ -107,7 +107,7 @@ fn describe(operation: &ApiOperation, requests: &mut SchemaGenerator, responses:
     if let Some(request) = &operation.request {
         described["requestBody"] = json!({"required": true, "content": json_content(request, requests)});
         let example = match operation.right {
-            RequiredRight::WriteKind(kind) => examples::of(kind),
+            RequiredPermission::WriteKind(kind) => examples::of(kind),
             _ => serde_json::from_str(operation.example).ok(),
         };
         if let Some(example) = example {
@@ -118,7 +118,7 @@ fn describe(operation: &ApiOperation, requests: &mut SchemaGenerator, responses:
 }
 
 fn request_headers(operation: &ApiOperation) -> impl Iterator<Item = Value> {
-    let writes_one = matches!(operation.right, RequiredRight::WriteKind(_));
+    let writes_one = matches!(operation.right, RequiredPermission::WriteKind(_));
     let headers = [
         (
             waits(operation),
@@ -137,7 +137,7 @@ fn request_headers(operation: &ApiOperation) -> impl Iterator<Item = Value> {
 }
 
 fn response_headers(operation: &ApiOperation) -> Value {
-    let reads_one = matches!(operation.right, RequiredRight::ReadKind(_)) && operation.path.ends_with("{name}");
+    let reads_one = matches!(operation.right, RequiredPermission::ReadKind(_)) && operation.path.ends_with("{name}");
     let headers = [
         (true, "ursa-revision", "The revision of the store"),
         (reads_one, "ETag", "The version of the resource"),
@@ -164,15 +164,15 @@ fn waits(operation: &ApiOperation) -> bool {
 /// Says what a caller needs. Returns `None` if every reader may call the operation.
 fn needed(operation: &ApiOperation) -> Option<String> {
     let access = match operation.right {
-        RequiredRight::ReadKind(kind) if kind.descriptor().admin_only => "READ".to_owned(),
-        RequiredRight::Public | RequiredRight::Reader | RequiredRight::ReadKind(_) => return None,
-        RequiredRight::Admin(_) => return Some("an administrator".to_owned()),
-        RequiredRight::AnyRole(_) => return Some("an administrator, or a user with a role".to_owned()),
-        RequiredRight::Granted(access, _) | RequiredRight::OnProxy(access) | RequiredRight::OnService(access) => {
+        RequiredPermission::ReadKind(kind) if kind.descriptor().admin_only => "READ".to_owned(),
+        RequiredPermission::Public | RequiredPermission::Reader | RequiredPermission::ReadKind(_) => return None,
+        RequiredPermission::Admin(_) => return Some("an administrator".to_owned()),
+        RequiredPermission::AnyRole(_) => return Some("an administrator, or a user with a role".to_owned()),
+        RequiredPermission::Granted(access, _) | RequiredPermission::OnProxy(access) | RequiredPermission::OnService(access) => {
             json!(access).as_str().unwrap_or_default().to_owned()
         }
-        RequiredRight::WriteKind(_) if operation.method == http::Method::DELETE => "DELETE".to_owned(),
-        RequiredRight::WriteKind(_) => "CREATE or UPDATE".to_owned(),
+        RequiredPermission::WriteKind(_) if operation.method == http::Method::DELETE => "DELETE".to_owned(),
+        RequiredPermission::WriteKind(_) => "CREATE or UPDATE".to_owned(),
     };
     Some(format!("an administrator, or a role with the access {access}"))
 }

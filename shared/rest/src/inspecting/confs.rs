@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use ursa_api::inspect::{InspectedPolicies, InspectedRoutes, InspectedRuleConf, PolicyConf, PolicyOrigin};
 use ursa_diagnosis::inspect::{self, InspectedMesh};
 use ursa_model::{Kind, Kri, kind::dataplane::Dataplane};
-use ursa_policy::{ParsedResource, ProxyRule, ResourceRules, RuleOrigin, reachable};
+use ursa_policy::{OutboundResourceRules, ParsedResource, ProxyWideRule, RuleOrigin, reachable};
 
 use super::selection::{INSPECT, PROXY, dataplane};
 use crate::base::{Error, HandlerResult, ok};
@@ -35,7 +35,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 async fn of_proxy(call: RequestContext) -> HandlerResult<InspectedPolicies> {
     let dataplane = dataplane(&call)?;
     let matched = InspectedMesh::of(&call.catalog, call.mesh()?).matched(&dataplane);
-    let shown = |(kind, rule): (&Kind, &ProxyRule)| merged(*kind, json!(rule.conf), &rule.origins);
+    let shown = |(kind, rule): (&Kind, &ProxyWideRule)| merged(*kind, json!(rule.conf), &rule.origins);
     let policies = matched.proxy.iter().map(shown).collect();
     ok(&InspectedPolicies { policies })
 }
@@ -131,7 +131,7 @@ async fn of_outbound(call: RequestContext) -> HandlerResult<InspectedPolicies> {
 }
 
 /// Returns the merged configuration of all policies of `kind` for a destination, or for one route to that destination.
-fn conf(kind: Kind, rules: &ResourceRules, destination: &Kri, route: Option<&Kri>) -> Option<PolicyConf> {
+fn conf(kind: Kind, rules: &OutboundResourceRules, destination: &Kri, route: Option<&Kri>) -> Option<PolicyConf> {
     let rule = match route {
         Some(route) => rules.get_for_route(route, destination),
         None => rules.get(destination),

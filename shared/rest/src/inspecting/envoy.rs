@@ -8,7 +8,7 @@ use axum::response::IntoResponse;
 use http::{StatusCode, header};
 use serde::Deserialize;
 use ursa_model::{kind::access_role::AccessVerb, on_demand::LoadedServices};
-use ursa_questions::question::{DestinationsQuery, DiagnosticQuery, EnvoyLogger, InvalidLogSetting, LogLevel};
+use ursa_questions::question::{DiagnosticQuery, EnvoyLogger, InvalidLogSetting, LoadedServicesQuery, LogLevel};
 
 use super::selection::{PROXY, dataplane};
 use crate::base::{Error, HandlerResult, RawHandlerResult, absent, forward};
@@ -67,7 +67,7 @@ async fn get(call: RequestContext) -> RawHandlerResult {
 }
 
 async fn destinations(call: RequestContext) -> HandlerResult<LoadedServices> {
-    forward(ask(&call, DiagnosticQuery::Destinations(DestinationsQuery {})).await?)
+    forward(ask(&call, DiagnosticQuery::Destinations(LoadedServicesQuery {})).await?)
 }
 
 async fn log_levels(call: RequestContext) -> RawHandlerResult {

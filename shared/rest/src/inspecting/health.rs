@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join, join4};
-use ursa_api::applied::ZonesApplied;
+use ursa_api::applied::ZoneSyncStateList;
 use ursa_backend::{ApiBackend, ReadFreshness};
 use ursa_diagnosis::{
     CheckFinding, CheckStatus, FindingCode, IncidentEvidence,
@@ -105,7 +105,7 @@ async fn report(call: &RequestContext, mesh: Option<&str>) -> Result<HealthRepor
     }
     let zones = api.backend.respondent().filter(|_| api.site.is_global()).map(async |zones| {
         let mesh = mesh.map(str::to_owned);
-        ZoneReplies::<ZoneChecks>::ask(&*zones, question::ChecksQuery { mesh }).await
+        ZoneReplies::<ZoneChecks>::ask(&*zones, question::HealthFindingsQuery { mesh }).await
     });
     let newest = call.catalog.durable.at_global();
     let (report, own, zones, running) = join4(
@@ -119,10 +119,10 @@ async fn report(call: &RequestContext, mesh: Option<&str>) -> Result<HealthRepor
     report.extend(check::wide_scopes::checks(&call.catalog, mesh, &|key| call.may_read(key)));
     report.extend(NamedCheckResult::all("configuration", up_to_date::refusing(&running, mesh)));
     if api.site.is_global() {
-        let applied = ZonesApplied {
+        let applied = ZoneSyncStateList {
             revision: newest.revision,
             zones: stored::until_stored(call, newest, Duration::ZERO).await,
-            ..ZonesApplied::default()
+            ..ZoneSyncStateList::default()
         };
         report.extend(NamedCheckResult::all("changes", up_to_date::changes(&applied)));
     }

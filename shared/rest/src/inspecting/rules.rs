@@ -17,7 +17,7 @@ use ursa_model::{
         mesh_http_route::{HttpRouteRule, hash_matches},
     },
 };
-use ursa_policy::{InboundRule, InboundRules, ResourceRule, ResourceRules, RuleOrigin};
+use ursa_policy::{InboundRule, InboundRules, OutboundResourceRule, OutboundResourceRules, RuleOrigin};
 
 use super::selection::{PROXY, dataplane};
 use crate::base::{HandlerResult, ok};
@@ -89,8 +89,8 @@ fn rule_of(picture: &InspectedMesh, conf: Vec<Value>, origins: &[RuleOrigin], ma
 
 /// Returns the merged configuration of each destination, port and route. Entries for MeshGateways are included only if the proxy
 /// is a gateway.
-fn to_resources(rules: &ResourceRules, picture: &InspectedMesh, is_gateway: bool) -> Vec<DestinationRule> {
-    let show = |(kri, rule): (&Kri, &ResourceRule)| DestinationRule {
+fn to_resources(rules: &OutboundResourceRules, picture: &InspectedMesh, is_gateway: bool) -> Vec<DestinationRule> {
+    let show = |(kri, rule): (&Kri, &OutboundResourceRule)| DestinationRule {
         resource_meta: meta_of(picture, kri),
         resource_section_name: kri.section.clone(),
         rule: rule_of(picture, confs(&rule.conf), &rule.origins, None),
@@ -108,10 +108,10 @@ fn confs(merged: &Value) -> Vec<Value> {
 
 /// Returns the match conditions of all MeshHTTPRoute rules, without duplicates. Each comes with its hash, which Kuma uses as the name of
 /// the route.
-fn http_matches(rules: Option<&ResourceRules>) -> Vec<HttpMatch> {
+fn http_matches(rules: Option<&OutboundResourceRules>) -> Vec<HttpMatch> {
     let confs = rules
         .into_iter()
-        .flat_map(ResourceRules::iter)
+        .flat_map(OutboundResourceRules::iter)
         .filter_map(|(_, rule)| rule.conf.get("rules"));
     let rules = confs.filter_map(|rules| Vec::<HttpRouteRule>::deserialize(rules).ok()).flatten();
     let all = BTreeMap::from_iter(rules.map(|rule| (hash_matches(&rule.matches), json!(rule.matches))));

@@ -2,7 +2,7 @@
 
 use ursa_diagnosis::{
     suggest::{self, PolicySuggestions, SuggestionsBody},
-    why::MeshState,
+    why::MeshDiagnosisState,
 };
 use ursa_model::{Timestamp, ZoneName};
 use ursa_traffic::{TrafficQuery, ledger::EdgeTraffic};
@@ -25,7 +25,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     }
 }
 
-type Suggest = fn(&MeshState<'_>, &[EdgeTraffic]) -> PolicySuggestions;
+type Suggest = fn(&MeshDiagnosisState<'_>, &[EdgeTraffic]) -> PolicySuggestions;
 
 async fn answer(call: RequestContext, suggest: Suggest) -> HandlerResult<SuggestionsBody> {
     answer_with(call, false, suggest).await
@@ -48,7 +48,7 @@ async fn answer_with(call: RequestContext, remembered: bool, suggest: Suggest) -
         let _permit = permit;
         let flows: Vec<EdgeTraffic> = windows.into_iter().flat_map(|window| window.flows).collect();
         suggest(
-            &MeshState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
+            &MeshDiagnosisState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
             &flows,
         )
     });

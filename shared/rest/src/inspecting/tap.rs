@@ -9,7 +9,7 @@ use serde::de::{
 };
 use tokio::time::Instant;
 use ursa_model::{Kind, Kri, Resource, kind::access_role::AccessVerb, labels, read::nearest, relay};
-use ursa_questions::{question::QueryHandler, survey::ZoneReplies};
+use ursa_questions::{question::DiagnosticQueryHandler, survey::ZoneReplies};
 use ursa_runtime::heartbeat::{self, Ticker};
 use ursa_traffic::{
     call_log::MAX_PATH,
@@ -17,7 +17,7 @@ use ursa_traffic::{
     picture::ListOptions,
     tap::{
         self, INGRESS_OF, MAX_CALLS, TapRequest, TapUpdate, ZoneTappedCalls,
-        top::{GroupBy, MAX_WINDOW, TapAggregator},
+        top::{MAX_WINDOW, TapAggregator, TapGroupBy},
     },
 };
 
@@ -139,7 +139,7 @@ fn top(call: &RequestContext) -> Result<Option<TapAggregator>, Error> {
             .find(|name| !call.query.first(name).is_empty());
         return needless.map_or(Ok(None), |name| Err(Error::invalid_field(TITLE, name, "needs the parameter by")));
     };
-    let by = GroupBy::deserialize(StrDeserializer::<value::Error>::new(by));
+    let by = TapGroupBy::deserialize(StrDeserializer::<value::Error>::new(by));
     let by = by.map_err(|_| Error::invalid_field(TITLE, "by", "must be path, instance or caller"))?;
     let window = traffic::query(call, ursa_traffic::monitor::MINUTE)
         .ok()
@@ -156,7 +156,7 @@ fn top(call: &RequestContext) -> Result<Option<TapAggregator>, Error> {
 
 /// One client's tap.
 struct Tapped {
-    zones: Arc<dyn QueryHandler>,
+    zones: Arc<dyn DiagnosticQueryHandler>,
     request: TapRequest,
     top: Option<TapAggregator>,
     began: Instant,

@@ -10,15 +10,15 @@ use serde::de::{IntoDeserializer, value};
 use ursa_diagnosis::{
     incident,
     why::{
-        MeshState,
+        MeshDiagnosisState,
         ways::{self, EdgePathList},
     },
 };
 use ursa_model::{Kri, Timestamp, duration::GoDuration, kind::access_role::AccessVerb};
 use ursa_traffic::{
     CalledServicePort, TrafficQuery, TrafficSummary,
-    history::HistoryResolution,
-    picture::{AcceptedCalls, ListOptions, MissingZone, TrafficSortOrder},
+    history::TrafficHistoryResolution,
+    picture::{BaselineAcceptanceResponse, ListOptions, MissingZone, TrafficSortOrder},
     timeline::{self, History, TrafficStep},
 };
 
@@ -68,7 +68,7 @@ async fn ways(call: RequestContext) -> HandlerResult<EdgePathList> {
     let found = judge(move || {
         let TrafficSummary { edges, missing, .. } = TrafficSummary::of(&windows, missing, options);
         let of_mesh = |mesh: &String| {
-            let state = MeshState::new(&catalog, mesh, here.as_deref(), Timestamp::now());
+            let state = MeshDiagnosisState::new(&catalog, mesh, here.as_deref(), Timestamp::now());
             ways::of(&state, edges.iter().filter(|one| one.edge.mesh == *mesh))
         };
         let meshes = BTreeSet::from_iter(edges.iter().map(|one| &one.edge.mesh));
@@ -81,7 +81,7 @@ async fn ways(call: RequestContext) -> HandlerResult<EdgePathList> {
 }
 
 async fn history(call: RequestContext) -> HandlerResult<History> {
-    let mut wanted = query(&call, HistoryResolution::Hours.length())?;
+    let mut wanted = query(&call, TrafficHistoryResolution::Hours.length())?;
     let (window, step) = (wanted.window, step(call.query.first("step"), wanted.window)?);
     wanted.step = Some(step);
     let now = Timestamp::now().0 / 1000;
@@ -99,9 +99,9 @@ async fn history(call: RequestContext) -> HandlerResult<History> {
 /// Parses the `step` parameter of `/traffic/history`, which is the interval between data points, into seconds. The default depends on the
 /// length of the time window, and gives at most 170 data points.
 fn step(text: &str, window: u64) -> Result<u64, Error> {
-    let (minute, hour) = (HistoryResolution::Minutes.length(), HistoryResolution::Hours.length());
+    let (minute, hour) = (TrafficHistoryResolution::Minutes.length(), TrafficHistoryResolution::Hours.length());
     let step = match text {
-        "" if window > HistoryResolution::Minutes.kept() => hour,
+        "" if window > TrafficHistoryResolution::Minutes.kept() => hour,
         "" if window > 2 * hour => 10 * minute,
         "" => minute,
         text => seconds(text).unwrap_or(0),
@@ -110,7 +110,9 @@ fn step(text: &str, window: u64) -> Result<u64, Error> {
         _ if !(minute..=TrafficQuery::MAX_WINDOW).contains(&step) || !step.is_multiple_of(minute) => {
             "must be whole minutes, such as 1m, 10m or 1h"
         }
-        _ if window > HistoryResolution::Minutes.kept() && !step.is_multiple_of(hour) => "must be whole hours: minutes are kept for 24h",
+        _ if window > TrafficHistoryResolution::Minutes.kept() && !step.is_multiple_of(hour) => {
+            "must be whole hours: minutes are kept for 24h"
+        }
         _ => return Ok(step),
     };
     Err(Error::invalid_field(TITLE, "step", wrong))
@@ -138,7 +140,7 @@ async fn alarms(call: RequestContext) -> HandlerResult<incident::IncidentList> {
     ok(&incidents)
 }
 
-async fn accept(call: RequestContext) -> HandlerResult<AcceptedCalls> {
+async fn accept(call: RequestContext) -> HandlerResult<BaselineAcceptanceResponse> {
     let (mesh, name) = (call.mesh()?, call.param("name").to_owned());
     let wanted = TrafficQuery {
         mesh: Some(mesh.to_owned()),
@@ -161,7 +163,7 @@ async fn accept(call: RequestContext) -> HandlerResult<AcceptedCalls> {
             false => missing.push(MissingZone::new(window.zone, "its control plane is older than 0.6")),
         }
     }
-    ok(&AcceptedCalls { zones, missing })
+    ok(&BaselineAcceptanceResponse { zones, missing })
 }
 
 /// Parses the filters and the time window of a traffic request. `window` is the default length of the time window, in seconds.

@@ -6,9 +6,9 @@ use futures::future::{OptionFuture, join, join3};
 use ursa_diagnosis::{
     Assessment, LostProxy, call_results,
     why::{
-        self, CallEndpoints, CallExplanation, CallFinding, CallQuery, ZoneReports,
+        self, CallDiagnosisInput, CallExplanation, CallFinding, CallProxyPair, ZoneDiagnosisFacts,
         counters::{EnvoyCounters, refusals},
-        pair::{CallerServicePair, PairPermissions},
+        pair::{CallerServicePair, CallerServicePermissions},
     },
 };
 use ursa_model::{
@@ -16,7 +16,7 @@ use ursa_model::{
     kind::access_role::{AccessVerb, RequestedAction},
     on_demand::LoadedServices,
 };
-use ursa_questions::question::{self, HeldAction, QueryReply};
+use ursa_questions::question::{self, DiagnosticReply, PendingDeletionAction};
 use ursa_traffic::{CallCounts, TrafficQuery};
 
 use super::evidence::{ask_traffic, gather, growth, judge, statistics};
@@ -44,16 +44,16 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     }
 }
 
-async fn permission(call: RequestContext) -> HandlerResult<PairPermissions> {
+async fn permission(call: RequestContext) -> HandlerResult<CallerServicePermissions> {
     let denies = call.query.flag("deny")?;
     decide(&call, call.param("service"), denies).await
 }
 
-async fn denial(call: RequestContext) -> HandlerResult<PairPermissions> {
+async fn denial(call: RequestContext) -> HandlerResult<CallerServicePermissions> {
     decide(&call, "", true).await
 }
 
-async fn decide(call: &RequestContext, service: &str, denies: bool) -> HandlerResult<PairPermissions> {
+async fn decide(call: &RequestContext, service: &str, denies: bool) -> HandlerResult<CallerServicePermissions> {
     let lifts = call.query.flag("lift")?;
     let pair = CallerServicePair {
         caller: call.param("caller").to_owned(),
@@ -69,7 +69,7 @@ async fn decide(call: &RequestContext, service: &str, denies: bool) -> HandlerRe
     );
     let lost = lost_callers(call, &mesh).await;
     let found = judge(move || {
-        let state = why::MeshState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
+        let state = why::MeshDiagnosisState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
         ursa_diagnosis::suggest::for_pair(&pair, &state)
     });
     ok(&found.await?.map_err(Error::bad_request)?)
@@ -82,7 +82,7 @@ async fn lost_callers(call: &RequestContext, mesh: &str) -> Vec<LostProxy> {
 
 async fn get(call: RequestContext) -> HandlerResult<why::ExplanationBody> {
     let has_statistics = call.query.first("statistics").is_empty() || call.query.flag("statistics")?;
-    let mut explanation = explain(&call, ZoneReports::default()).await?;
+    let mut explanation = explain(&call, ZoneDiagnosisFacts::default()).await?;
     let Some(first) = explanation.ends.as_ref().filter(|_| has_statistics) else {
         return ok(&with_zone_copies(&call, explanation).await?.answer());
     };
@@ -105,8 +105,8 @@ async fn get(call: RequestContext) -> HandlerResult<why::ExplanationBody> {
     .await;
     // The request for the newest calls fails only at a control plane without proxies, which has no calls.
     let (evidence, (latest, _)) = (evidence?, latest.unwrap_or_default());
-    let reports = ZoneReports::of(&evidence, &proxies.zones);
-    if reports != ZoneReports::default() {
+    let reports = ZoneDiagnosisFacts::of(&evidence, &proxies.zones);
+    if reports != ZoneDiagnosisFacts::default() {
         explanation = explain(&call, reports).await?;
     }
     if let Some(ends) = explanation.ends.clone() {
@@ -132,9 +132,9 @@ async fn with_zone_copies(call: &RequestContext, mut explanation: CallExplanatio
     if !call.api().site.is_global() || zones.as_ref().map_or(!is_restored, Vec::is_empty) {
         return Ok(explanation);
     }
-    let (zones, action) = (zones.unwrap_or_default(), HeldAction::List);
+    let (zones, action) = (zones.unwrap_or_default(), PendingDeletionAction::List);
     let held = call
-        .survey::<ursa_api::deletions::HeldResources>(question::HeldDeletionsQuery { zones, action })
+        .survey::<ursa_api::deletions::ZonePendingDeletions>(question::PendingDeletionsQuery { zones, action })
         .await;
     let (catalog, mesh) = (call.catalog.clone(), call.mesh()?.to_owned());
     let added = judge(move || {
@@ -144,12 +144,12 @@ async fn with_zone_copies(call: &RequestContext, mut explanation: CallExplanatio
     added.await
 }
 
-async fn explain(call: &RequestContext, reports: ZoneReports) -> Result<CallExplanation, Error> {
+async fn explain(call: &RequestContext, reports: ZoneDiagnosisFacts) -> Result<CallExplanation, Error> {
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
     let [mesh, caller, service] = [call.mesh()?, call.param("caller"), call.param("service")].map(str::to_owned);
     let lost = lost_callers(call, &mesh).await;
     let explanation = judge(move || {
-        why::explain(&CallQuery {
+        why::explain(&CallDiagnosisInput {
             catalog: &catalog,
             mesh: &mesh,
             here: here.as_deref(),
@@ -167,12 +167,12 @@ async fn explain(call: &RequestContext, reports: ZoneReports) -> Result<CallExpl
 /// not provide this information.
 async fn loaded(call: &RequestContext, proxy: &Resource) -> Option<LoadedServices> {
     proxy.spec.value().pointer("/networking/transparentProxying")?;
-    let question = LoadedServices::QUESTION(question::DestinationsQuery {});
+    let question = LoadedServices::QUESTION(question::LoadedServicesQuery {});
     let answer = call.api().backend.respondent()?.ask(proxy, question).await;
     LoadedServices::from_reply(answer).ok().filter(|loaded| loaded.on_demand)
 }
 
-async fn counted(call: &RequestContext, ends: &CallEndpoints, minute: &CallCounts) -> Vec<CallFinding> {
+async fn counted(call: &RequestContext, ends: &CallProxyPair, minute: &CallCounts) -> Vec<CallFinding> {
     let of_caller = async {
         if ends.edge.from.is_outside() {
             return Ok(EnvoyCounters::default());

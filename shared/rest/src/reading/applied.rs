@@ -1,11 +1,11 @@
 //! Shows which zones have stored a revision, and which proxies run it.
 
 use ursa_api::{
-    applied::{ZoneSyncState, ZonesApplied},
+    applied::{ZoneSyncState, ZoneSyncStateList},
     in_effect::PropagationStatus,
 };
 use ursa_backend::ReadFreshness;
-use ursa_diagnosis::unreached::{self, ChangeScope};
+use ursa_diagnosis::unreached::{self, PropagationCheckScope};
 use ursa_model::ResourceKey;
 use ursa_state::GlobalRevision;
 
@@ -57,12 +57,12 @@ fn revision(call: &RequestContext) -> Result<GlobalRevision, Error> {
     Ok(GlobalRevision { revision, ..newest })
 }
 
-async fn of_zones(call: RequestContext) -> HandlerResult<ZonesApplied> {
+async fn of_zones(call: RequestContext) -> HandlerResult<ZoneSyncStateList> {
     let wanted = revision(&call)?;
     let time = wait::time(&call, wait::WAIT_HEADER, "wait")?;
     let _place = time.map(|_| wait::permit(&call)).transpose()?;
     let zones = stored::until_stored(&call, wanted, time.unwrap_or_default()).await;
-    let body = ZonesApplied {
+    let body = ZoneSyncStateList {
         history: wanted.history.to_string(),
         revision: wanted.revision,
         applied: !zones.iter().any(ZoneSyncState::is_pending),
@@ -72,18 +72,18 @@ async fn of_zones(call: RequestContext) -> HandlerResult<ZonesApplied> {
 }
 
 /// Reads which changes decide about the unreached proxies.
-fn scope(call: &RequestContext, revision: u64) -> Result<ChangeScope, Error> {
+fn scope(call: &RequestContext, revision: u64) -> Result<PropagationCheckScope, Error> {
     let key = |text: &str| match Vec::from_iter(text.split('/'))[..] {
         [kind, mesh, name] => ResourceKey::new(kind.parse().ok()?, mesh, name).ok(),
         _ => None,
     };
     match ["revision", "resources", "namespace"].map(|name| call.query.first(name)) {
-        ["", "", ""] => Ok(ChangeScope::All),
-        [_, "", ""] => Ok(ChangeScope::Revision(revision)),
-        ["", "", namespace] => Ok(ChangeScope::Namespace(namespace.to_owned())),
+        ["", "", ""] => Ok(PropagationCheckScope::All),
+        [_, "", ""] => Ok(PropagationCheckScope::Revision(revision)),
+        ["", "", namespace] => Ok(PropagationCheckScope::Namespace(namespace.to_owned())),
         ["", resources, ""] => {
             let keys = resources.split(',').map(key).collect::<Option<_>>();
-            keys.map(ChangeScope::Resources)
+            keys.map(PropagationCheckScope::Resources)
                 .ok_or_else(|| Error::invalid_field(TITLE, "resources", "must be a list such as MeshTLS/default/strict,Mesh//default"))
         }
         _ => Err(Error::bad_request("give only one of revision, resources and namespace")),

@@ -6,9 +6,9 @@ use ursa_api::{
     history::{ChangeSummary, ChangeWithValues, HistoryEntry, RevisionRange},
     lists::{ListPage, LogPage},
 };
-use ursa_diagnosis::touching::CalledService;
+use ursa_diagnosis::touching::ServiceWithProxies;
 use ursa_model::{Kri, ResourceKey};
-use ursa_state::{ChangeOperation, KeyFilter, LogEntry, ResourceChange, records::RecordKind};
+use ursa_state::{ChangeOperation, KeyFilter, LogEntry, ResourceChange, records::InternalRecordKind};
 
 use super::past::{self, Selection};
 use crate::base::{Envelope, Error, HandlerResult, ok, parameters};
@@ -85,7 +85,7 @@ async fn log(call: RequestContext) -> HandlerResult<RevisionRange<LogPage<Histor
     let (from, to, mut found) = past::read_blocking(&call, move |view| {
         let mut unrelated = BTreeSet::new();
         if let Some((catalog, kri)) = touching {
-            let service = kri.ok().and_then(|kri| CalledService::find(&catalog, &kri));
+            let service = kri.ok().and_then(|kri| ServiceWithProxies::find(&catalog, &kri));
             let service =
                 service.ok_or_else(|| Error::invalid_field("Could not read the history", "touching", "must be the KRI of a service"))?;
             let touches = |change: &ResourceChange| {
@@ -136,7 +136,7 @@ async fn log(call: RequestContext) -> HandlerResult<RevisionRange<LogPage<Histor
 
 /// Whether a resource records issued tokens, alarms or forgotten proxies. Such records change nothing in the mesh.
 fn is_bookkeeping(key: &ResourceKey) -> bool {
-    RecordKind::of(key).is_some_and(|kind| !kind.rules().in_history)
+    InternalRecordKind::of(key).is_some_and(|kind| !kind.rules().in_history)
 }
 
 /// Removes the records of issued tokens and of alarms from a revision. Returns `None` if it has changed nothing else.

@@ -14,7 +14,7 @@ use ursa_questions::{
 };
 use ursa_runtime::{Backoff, lease::Deadline};
 use ursa_state::GlobalRevision;
-use ursa_traffic::picture::{MissingCause, MissingZone};
+use ursa_traffic::picture::{MissingZone, MissingZoneCause};
 
 use super::stored::{knows_its_proxies, until_stored};
 use crate::routing::RequestContext;
@@ -80,7 +80,7 @@ fn await_silent(answer: &mut PropagationStatus, can_answer: impl Fn(&str) -> boo
 
 async fn ask(call: &RequestContext, changes: Changes, stored: &[ZoneSyncState], wait: Duration) -> PropagationStatus {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
-    let question = question::InEffectQuery {
+    let question = question::PropagationQuery {
         change: Some(wanted).filter(|_| changes == Changes::Of(wanted)),
         wait_ms: u64::try_from(wait.min(MAX_WAIT).as_millis()).unwrap_or(0),
     };
@@ -121,7 +121,7 @@ fn combine(changes: Changes, stored: &[ZoneSyncState], survey: ZoneReplies<ZoneP
         }
     }
     for missing in survey.missing {
-        let is_busy = missing.cause == MissingCause::Busy;
+        let is_busy = missing.cause == MissingZoneCause::Busy;
         if is_busy || state(&missing.zone).is_some_and(|state| state.is_pending()) {
             all.waiting_for.push(missing.zone.clone());
         }
@@ -144,12 +144,12 @@ pub(crate) fn header(answer: &PropagationStatus) -> HeaderValue {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use ursa_questions::question::QueryError;
+    use ursa_questions::question::DiagnosticQueryError;
 
     use super::*;
 
     /// Combines the answer of zone `east`, whose two proxies run the change, with that of zone `west`.
-    fn beside(west: Result<usize, QueryError>, online: bool, applied: bool) -> (HeaderValue, String, bool) {
+    fn beside(west: Result<usize, DiagnosticQueryError>, online: bool, applied: bool) -> (HeaderValue, String, bool) {
         let zone = |name: &str, online, applied| ZoneSyncState {
             name: name.to_owned(),
             online,
@@ -176,13 +176,13 @@ mod tests {
 
     #[test]
     fn change_is_in_effect_only_in_responsive_zones_with_the_revision() {
-        let silent = || Err(QueryError::unanswered("it is of an earlier version, or offline"));
+        let silent = || Err(DiagnosticQueryError::unanswered("it is of an earlier version, or offline"));
         for (got, header, running, is_pending) in [
             (beside(Ok(0), true, true), "true", "4 of 4", false),
             (beside(Ok(1), true, true), "false", "3 of 4", true),
             (beside(Ok(0), true, false), "false", "2 of 2", true),
             (beside(Ok(0), false, false), "false", "2 of 2", true),
-            (beside(Err(QueryError::Busy), true, true), "false", "2 of 2", true),
+            (beside(Err(DiagnosticQueryError::Busy), true, true), "false", "2 of 2", true),
             (beside(silent(), true, true), "unknown", "2 of 2", false),
             (beside(silent(), false, false), "unknown", "2 of 2", false),
         ] {

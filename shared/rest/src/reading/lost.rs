@@ -4,13 +4,13 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_api::lists::ItemList;
-use ursa_backend::{ApiBackend, EventSource};
+use ursa_backend::{ApiBackend, EventLogReader};
 use ursa_diagnosis::LostProxy;
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_state::{
     ResourceCatalog,
     events::{EventFilter, EventReason, StoredEvent},
-    records::{self, RecordKind},
+    records::{self, InternalRecordKind},
 };
 
 use crate::base::{Error, HandlerResult, ok};
@@ -40,7 +40,7 @@ async fn get(call: RequestContext) -> HandlerResult<ItemList<LostProxy>> {
 
 /// Returns the name of the Config that says that a proxy is gone for good. It covers only the losses before its own time.
 pub(crate) fn record_name(mesh: &str, proxy: &str) -> String {
-    RecordKind::ForgottenProxy.hashed(mesh, &[proxy])
+    InternalRecordKind::ForgottenProxy.hashed(mesh, &[proxy])
 }
 
 /// Finds the lost proxies of a mesh, or of all meshes if `mesh` is empty.
@@ -75,7 +75,7 @@ pub(crate) async fn find(backend: &dyn ApiBackend, catalog: &ResourceCatalog, me
 
 /// Reads the events that have this `reason`, newest first.
 pub(crate) async fn read(
-    events: &dyn EventSource,
+    events: &dyn EventLogReader,
     mesh: &str,
     reason: EventReason,
     since: Timestamp,

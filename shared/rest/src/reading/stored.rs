@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ursa_api::{
-    applied::{ZoneRefusal, ZoneSyncState},
+    applied::{ZoneRejectedResource, ZoneSyncState},
     history::TypedResourceName,
 };
 use ursa_model::{
@@ -18,12 +18,12 @@ use ursa_model::{
     release::UrsaRelease,
 };
 use ursa_runtime::lease::within;
-use ursa_state::{GlobalRevision, ObservedView, ResourceCatalog};
+use ursa_state::{GlobalRevision, ObservedStateView, ResourceCatalog};
 
 use crate::routing::RequestContext;
 
 /// Returns the state of each zone, including whether it has stored the revision `wanted`.
-pub(crate) fn zones(catalog: &ResourceCatalog, observed: &ObservedView, wanted: GlobalRevision) -> Vec<ZoneSyncState> {
+pub(crate) fn zones(catalog: &ResourceCatalog, observed: &ObservedStateView, wanted: GlobalRevision) -> Vec<ZoneSyncState> {
     let all = catalog.durable.list(Kind::Zone);
     all.map(|zone| {
         let insight: ZoneInsight = insight(observed, zone.name()).and_then(|i| i.spec().ok()).unwrap_or_default();
@@ -55,15 +55,15 @@ fn refusal(
         name,
         revision,
     }: RefusedResource,
-) -> ZoneRefusal {
-    ZoneRefusal {
+) -> ZoneRejectedResource {
+    ZoneRejectedResource {
         resource: TypedResourceName { kind, mesh, name },
         revision: revision.parse().unwrap_or(0),
     }
 }
 
 /// Whether a zone is connected, and of a release that can say what its proxies run.
-pub(super) fn knows_its_proxies(observed: &ObservedView, zone: &str) -> bool {
+pub(super) fn knows_its_proxies(observed: &ObservedStateView, zone: &str) -> bool {
     let insight: ZoneInsight = insight(observed, zone).and_then(|i| i.spec().ok()).unwrap_or_default();
     insight.is_online() && insight.release() >= Some(UrsaRelease::V0_5)
 }
@@ -72,7 +72,7 @@ pub(super) fn knows_its_proxies(observed: &ObservedView, zone: &str) -> bool {
 /// `time`, or when the server shuts down. Cancel-safe.
 pub(crate) async fn until_stored(call: &RequestContext, wanted: GlobalRevision, time: Duration) -> Vec<ZoneSyncState> {
     let mut observed = call.api().backend.observed();
-    let look = |now: &ObservedView| zones(&call.catalog, now, wanted);
+    let look = |now: &ObservedStateView| zones(&call.catalog, now, wanted);
     let first = observed.borrow_and_update().clone();
     let (mut seen, mut zones) = (insights(&call.catalog, &first), look(&first));
     let applied = async {
@@ -92,12 +92,12 @@ pub(crate) async fn until_stored(call: &RequestContext, wanted: GlobalRevision, 
 }
 
 /// The ZoneInsight of each Zone.
-fn insights(catalog: &ResourceCatalog, observed: &ObservedView) -> Vec<Option<Arc<Resource>>> {
+fn insights(catalog: &ResourceCatalog, observed: &ObservedStateView) -> Vec<Option<Arc<Resource>>> {
     let zones = catalog.durable.list(Kind::Zone);
     zones.map(|zone| insight(observed, zone.name()).cloned()).collect()
 }
 
-fn insight<'a>(observed: &'a ObservedView, zone: &str) -> Option<&'a Arc<Resource>> {
+fn insight<'a>(observed: &'a ObservedStateView, zone: &str) -> Option<&'a Arc<Resource>> {
     observed.get(&ResourceKey::new(Kind::ZoneInsight, "", zone).ok()?)
 }
 

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue};
 use tokio::sync::OwnedSemaphorePermit;
 use ursa_api::applied::ZoneSyncState;
 use ursa_model::duration::GoDuration;
-use ursa_state::{ApplyOutcome, GlobalRevision, OpResult};
+use ursa_state::{ApplyOutcome, GlobalRevision, WriteOpResult};
 
 use super::in_effect::{self, Changes, IN_EFFECT_HEADER};
 use super::stored::until_stored;
@@ -87,7 +87,7 @@ impl Wait {
             revision: applied.revision,
         };
         // A write that changes nothing has no revision of its own. An earlier write has made its change, so wait for all of them.
-        let changes = match applied.results.iter().all(|result| *result == OpResult::Unchanged) {
+        let changes = match applied.results.iter().all(|result| *result == WriteOpResult::Unchanged) {
             true => Changes::UpTo(wanted),
             false => Changes::Of(wanted),
         };

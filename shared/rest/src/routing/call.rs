@@ -26,11 +26,11 @@ use ursa_model::{
     },
 };
 use ursa_pki::token;
-use ursa_questions::{question::QueryReply, survey::ZoneReplies};
+use ursa_questions::{question::DiagnosticReply, survey::ZoneReplies};
 use ursa_runtime::serve::ShutdownSignal;
 use ursa_state::{CommitCondition, RequestId, ResourceCatalog, Revision};
 
-use super::operation::{ApiOperation, RequiredRight};
+use super::operation::{ApiOperation, RequiredPermission};
 use super::shared::Shared;
 use crate::ApiContext;
 use crate::access::{ApiCaller, Roles, audit};
@@ -71,7 +71,7 @@ pub(crate) struct Context {
 pub struct RequestContext {
     pub(crate) shared: Arc<Shared>,
     pub(crate) catalog: ResourceCatalog,
-    /// Set for a store view that no quorum has confirmed, see [`Context::basis`]. Only [`RequiredRight::WriteKind`] allows one.
+    /// Set for a store view that no quorum has confirmed, see [`Context::basis`]. Only [`RequiredPermission::WriteKind`] allows one.
     pub(crate) basis: Option<CommitCondition>,
     pub caller: ApiCaller,
     pub query: QueryString,
@@ -80,7 +80,7 @@ pub struct RequestContext {
     pub(crate) headers: HeaderMap,
     /// Pattern of the route, such as `/meshes/{mesh}/dataplanes`.
     pub(crate) route: String,
-    right: RequiredRight,
+    right: RequiredPermission,
     /// Whether the caller was found to have the route's right.
     pub(crate) authorized: Arc<AtomicBool>,
     pub ending: ShutdownSignal,
@@ -203,21 +203,21 @@ impl RequestContext {
     /// Requires the right that the route declares. The router calls this, unless the route has `authorizes_late`.
     pub fn authorize(&self) -> Result<(), Error> {
         match self.right {
-            RequiredRight::Public | RequiredRight::Reader => {}
-            RequiredRight::Admin(what) => self.require_admin(what)?,
-            RequiredRight::AnyRole(what) => self.require_role(what)?,
-            RequiredRight::Granted(access, what) => self.require(&[RequestedAction::Other(access)], what)?,
-            RequiredRight::OnProxy(access) => self.require_on_proxy(access)?,
-            RequiredRight::OnService(AccessVerb::Update) => self.require(
+            RequiredPermission::Public | RequiredPermission::Reader => {}
+            RequiredPermission::Admin(what) => self.require_admin(what)?,
+            RequiredPermission::AnyRole(what) => self.require_role(what)?,
+            RequiredPermission::Granted(access, what) => self.require(&[RequestedAction::Other(access)], what)?,
+            RequiredPermission::OnProxy(access) => self.require_on_proxy(access)?,
+            RequiredPermission::OnService(AccessVerb::Update) => self.require(
                 &[RequestedAction::on_alarms(self.param("mesh"), self.param("name"))],
                 "the alarms of this service, which need the access UPDATE to its MeshService",
             )?,
-            RequiredRight::OnService(access) => self.require(
+            RequiredPermission::OnService(access) => self.require(
                 &[self.on_path(access, Kind::MeshService)],
                 "the single calls of this service, which need the access TAP",
             )?,
-            RequiredRight::ReadKind(kind) => self.require_read(kind)?,
-            RequiredRight::WriteKind(kind) => self.require_write(kind)?,
+            RequiredPermission::ReadKind(kind) => self.require_read(kind)?,
+            RequiredPermission::WriteKind(kind) => self.require_write(kind)?,
         }
         self.authorized.store(true, Ordering::Relaxed);
         Ok(())
@@ -329,7 +329,7 @@ impl RequestContext {
     }
 
     /// Asks the zones a question. A control plane that cannot ask gets no answers.
-    pub(crate) async fn survey<T: QueryReply + Default>(&self, question: T::To) -> ZoneReplies<T> {
+    pub(crate) async fn survey<T: DiagnosticReply + Default>(&self, question: T::To) -> ZoneReplies<T> {
         match self.api().backend.respondent() {
             Some(zones) => ZoneReplies::ask(&*zones, question).await,
             None => ZoneReplies::default(),

@@ -10,6 +10,6 @@ pub(crate) mod shared;
 
 pub(crate) use call::{REQUEST_ID_HEADER, RequestContext, set_revision};
 pub(crate) use input::TypedBody;
-pub(crate) use operation::{ApiOperation, BodySchema, RequiredRight, collections, served_kinds};
+pub(crate) use operation::{ApiOperation, BodySchema, RequiredPermission, collections, served_kinds};
 pub(crate) use route::ApiRoute;
 pub(crate) use shared::Shared;

@@ -9,7 +9,7 @@ use crate::base::{QueryParameter, parameters};
 
 /// Who may call a route. Administrators always may. A text completes the message "cannot access …".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RequiredRight {
+pub enum RequiredPermission {
     /// Everybody, without a user token, even if anonymous reads are disabled.
     Public,
     /// Everybody who may read.
@@ -48,7 +48,7 @@ pub struct ApiOperation {
     pub tag: &'static str,
     /// The operation id. By default, it is made from the method and the path.
     pub id: Option<String>,
-    pub right: RequiredRight,
+    pub right: RequiredPermission,
     /// A sentence about further rights, which depend on the request's content and which the handler checks.
     pub condition: &'static str,
     /// Whether other errors come before a denial. The handler must then call `RequestContext::authorize`, or its response is replaced by an error.

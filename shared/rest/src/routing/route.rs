@@ -10,14 +10,14 @@ use super::operation::{ApiOperation, BodySchema};
 use super::{call::RequestContext, input::TypedBody};
 use crate::base::{HandlerResult, RawHandlerResult};
 
-/// Declares routes, and returns them as a `Vec<ApiRoute>`. Each has a summary, a method, a path, a [`RouteHandler`], a [`crate::RequiredRight`], and then
+/// Declares routes, and returns them as a `Vec<ApiRoute>`. Each has a summary, a method, a path, a [`RouteHandler`], a [`crate::RequiredPermission`], and then
 /// any fields of [`ApiOperation`]. The fields in brackets apply to all routes. `docs/develop/adding-a-route.md` has an example.
 #[macro_export]
 macro_rules! routes {
     ([$($shared:ident: $default:expr),*]
      $($(#[doc = $summary:literal])* $method:ident $path:expr => $handler:expr, $right:expr $(, $field:ident: $value:expr)*;)+) => {{
         #[allow(unused_imports, reason = "a route may have no parameters")]
-        use $crate::{RequiredRight::*, parameters::*};
+        use $crate::{RequiredPermission::*, parameters::*};
         let shared = $crate::ApiOperation { $($shared: $default.into(),)* ..Default::default() };
         vec![$({
             let (path, summary) = ($path.to_string(), concat!($($summary),*).trim().to_owned());

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use ursa_pki::token;
 use ursa_state::ResourceCatalog;
 
-use super::operation::{ApiOperation, RequiredRight};
+use super::operation::{ApiOperation, RequiredPermission};
 use crate::ApiContext;
 use crate::access::{ApiUser, Authenticator, bearer};
 
@@ -66,7 +66,7 @@ impl Shared {
             watchers: [MAX_WATCHERS; 2].map(permits),
             history_readers: [MAX_HISTORY_READERS; 2].map(permits),
             lenient_parameters: BTreeSet::from_iter(lenient.map(|known| known.name)).into_iter().collect(),
-            public: paths(|route| route.right == RequiredRight::Public),
+            public: paths(|route| route.right == RequiredPermission::Public),
             without_leader: paths(|route| route.without_leader),
             operations,
             openapi: OnceLock::new(),

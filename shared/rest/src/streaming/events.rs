@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use axum::body::Bytes;
 use tokio::sync::watch;
 use ursa_api::{events::EventBody, lists::LogPage};
-use ursa_backend::EventSource;
+use ursa_backend::EventLogReader;
 use ursa_model::{Kind, Timestamp, duration::GoDuration, kind::ALL};
 use ursa_state::events::{EventFilter, EventReason, EventSeverity, EventSubject, NODE, USER};
 
@@ -185,7 +185,7 @@ fn follows(call: &RequestContext) -> Result<bool, Error> {
 }
 
 /// Sends the stored events after a position, then new ones as they are recorded.
-async fn follow(call: &RequestContext, events: Arc<dyn EventSource>, filter: EventFilter) -> RawHandlerResult {
+async fn follow(call: &RequestContext, events: Arc<dyn EventLogReader>, filter: EventFilter) -> RawHandlerResult {
     let after = match call.headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or_default()) {
         Some(id) => Some(id.parse().map_err(|_| invalid("Last-Event-ID", "must be the id of an event"))?),
         None => filter.since.map(|_| 0),
@@ -218,7 +218,7 @@ async fn follow(call: &RequestContext, events: Arc<dyn EventSource>, filter: Eve
 
 /// The recorded events after a position, for one client.
 struct Recorded {
-    events: Arc<dyn EventSource>,
+    events: Arc<dyn EventLogReader>,
     filter: EventFilter,
     after: u64,
     newest: watch::Receiver<u64>,

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 use ursa_model::{Kind, Resource, kind::StorageTier};
-use ursa_runtime::tasks::OnExit;
-use ursa_state::{HistoryId, ObservedView, ResourceCatalog, ResourceChange, Revision, RevisionChanges, StoreView, weight};
+use ursa_runtime::tasks::TaskExitPolicy;
+use ursa_state::{HistoryId, ObservedStateView, ResourceCatalog, ResourceChange, Revision, RevisionChanges, StoreView, weight};
 
 use super::position::Position;
 use crate::{ApiContext, base::Envelope};
@@ -250,7 +250,7 @@ impl Log {
 
     /// Buffers the changes of a newer view of the observed state, which is the state that is kept in memory and not in the Raft log.
     /// Returns whether there were any changes.
-    fn take_observed(&mut self, kind: Kind, view: ObservedView) -> bool {
+    fn take_observed(&mut self, kind: Kind, view: ObservedStateView) -> bool {
         let older = std::mem::replace(&mut self.state.observed, view);
         let changes = self.state.observed.changes(&older, kind);
         let news = !changes.is_empty();
@@ -336,7 +336,7 @@ impl Feeds {
         let mut state = ResourceCatalog {
             role: read.role,
             durable: StoreView::default(),
-            observed: ObservedView::default(),
+            observed: ObservedStateView::default(),
         };
         match tier {
             StorageTier::Durable => state.durable = views.borrow_and_update().clone(),
@@ -360,7 +360,7 @@ impl Feeds {
         let weak = Arc::downgrade(&feed);
         all.retain(|_, feed| feed.strong_count() > 0);
         all.insert(kind, weak.clone());
-        tasks.spawn("list-feed", OnExit::Contain, move |cancel| async move {
+        tasks.spawn("list-feed", TaskExitPolicy::Contain, move |cancel| async move {
             loop {
                 let alive = tokio::select! {
                     biased;

@@ -29,8 +29,8 @@ use ursa_model::{
     Kind,
     kind::access_role::{AccessVerb, RequestedAction},
 };
-use ursa_runtime::{CancellationToken, TaskGroup, heartbeat, lease::within, serve::ShutdownSignal, tasks::OnExit};
-use ursa_state::{ControlPlaneRole, ObservedView, ResourceCatalog};
+use ursa_runtime::{CancellationToken, TaskGroup, heartbeat, lease::within, serve::ShutdownSignal, tasks::TaskExitPolicy};
+use ursa_state::{ControlPlaneRole, ObservedStateView, ResourceCatalog};
 
 use crate::access::Roles;
 use crate::routing::{RequestContext, Shared};
@@ -85,7 +85,7 @@ impl Permission {
         let catalog = ResourceCatalog {
             role: self.role,
             durable: views.borrow().clone(),
-            observed: ObservedView::default(),
+            observed: ObservedStateView::default(),
         };
         let who = self.shared.authenticate(&catalog, &self.headers, OffsetDateTime::now_utc());
         let (user, _) = who.map_err(|_| "the token is not valid any more")?;
@@ -151,7 +151,7 @@ impl Follower {
         let failed = source.end("the control plane has failed: see its log");
         let end = Arc::new(OnceLock::new());
         let last_message = end.clone();
-        tasks.spawn(S::NAME, OnExit::Contain, move |cancel| async move {
+        tasks.spawn(S::NAME, TaskExitPolicy::Contain, move |cancel| async move {
             let _place = place;
             let reason = tokio::select! {
                 biased;

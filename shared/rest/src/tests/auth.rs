@@ -1,6 +1,6 @@
 //! Tokens: the permissions that they give, and how they are issued.
 
-use ursa_pki::token::{DataplaneClaims, KeySet, Revocations, ValidatedToken, ZoneClaims, validate};
+use ursa_pki::token::{DataplaneClaims, Revocations, TokenKeySet, ValidatedToken, ZoneClaims, validate};
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn check<C: TokenClaims>(server: &Server, family: &TokenSecretFamily, token: &st
     let (id, key) = server.key(family);
     validate(
         token,
-        &KeySet::from_iter([(id, key.verifying_key())]),
+        &TokenKeySet::from_iter([(id, key.verifying_key())]),
         &Revocations::new(),
         OffsetDateTime::now_utc(),
     )

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_pki::token::{DataplaneClaims, ZoneClaims};
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::{
     table::{As, BAD, MTP, PROCESS, Row, Table, gets, puts, rows, text},
@@ -277,7 +277,7 @@ async fn invalid_deletes_get_the_expected_errors() {
         &[("kuma.io/origin", "zone"), ("kuma.io/zone", "west")],
         json!({}),
     );
-    let put = |kind, mesh, name, spec: Value| ObservedChange::Put {
+    let put = |kind, mesh, name, spec: Value| ObservedStateChange::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
         spec: spec.into(),

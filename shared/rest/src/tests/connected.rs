@@ -1,7 +1,7 @@
 //! Tests the count of connected proxies in the status of a service.
 
 use ursa_model::Labels;
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 
@@ -48,7 +48,7 @@ async fn service_says_how_many_of_its_proxies_are_connected() {
         ),
         ("db-1", "east", "db", json!({"connectTime": "2026-01-01T00:00:00Z"})),
     ] {
-        let of = |kind, spec: Value| ObservedChange::Put {
+        let of = |kind, spec: Value| ObservedStateChange::Put {
             key: ResourceKey::new(kind, "default", name).unwrap(),
             labels: of_zone(zone, workload),
             spec: spec.into(),

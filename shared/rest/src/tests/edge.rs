@@ -36,7 +36,7 @@ async fn write_names_the_zones_that_get_a_stricter_permission() {
     let server = Server::global().await;
     let insight = |is_new| json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "ursaRequestRules": is_new});
     server.memory.observe(
-        [("east", true), ("west", false)].map(|(zone, is_new)| ursa_state::observed::ObservedChange::Put {
+        [("east", true), ("west", false)].map(|(zone, is_new)| ursa_state::observed::ObservedStateChange::Put {
             key: ursa_model::ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
             labels: Default::default(),
             spec: insight(is_new).into(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_backend::fleet::MACHINE;
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 
@@ -56,7 +56,7 @@ async fn enrolment_token_turns_one_machine_into_a_zone() {
 async fn zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
     let server = Server::global().await;
     let insight = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
         labels: Default::default(),
         spec: insight.into(),

@@ -36,7 +36,7 @@ async fn lost_proxy_is_listed_for_a_day_unless_it_came_back() {
         server.memory.happened(proxy(EventReason::ProxyConnected, name, ""));
     }
     lost("twice", 0);
-    server.memory.observe([ursa_state::observed::ObservedChange::Put {
+    server.memory.observe([ursa_state::observed::ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "running").unwrap(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "192.0.2.1"}}).into(),

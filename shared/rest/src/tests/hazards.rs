@@ -1,6 +1,6 @@
 //! Tests that writes, reads and `GET /_health` tell the hazards of a mesh. `ursa_diagnosis::hazards` tests each finding.
 
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 
@@ -30,7 +30,7 @@ async fn guard_on_a_tcp_port_warns_at_global_and_zone() {
     let labels = [("kuma.io/origin", "zone"), ("kuma.io/zone", "west"), ("kuma.io/workload", "db")];
     let spec = json!({"networking": {"address": "192.0.2.1", "inbound": [{"port": 5432}]}});
     let (global, zone) = (Server::global().await, Server::zone().await);
-    global.memory.observe([ObservedChange::Put {
+    global.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "db-1").unwrap(),
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
         spec: spec.clone().into(),

@@ -1,6 +1,6 @@
 //! The inspect endpoints, the Kubernetes format, and kinds that do not exist here.
 
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 
@@ -256,7 +256,7 @@ async fn at_the_global_proxies_of_all_zones_are_inspected() {
         ("kuma.io/zone", "west"),
         ("kuma.io/display-name", "frontend"),
     ];
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "frontend-abc").unwrap(),
         labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
         spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080}]}}).into(),

@@ -1,6 +1,6 @@
 //! Tests what AccessRoles allow to users who are not administrators, and what stays forbidden.
 
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 
@@ -69,7 +69,7 @@ async fn whoever_may_delete_a_mesh_does_not_read_its_secrets_by_a_dry_run() {
 #[tokio::test]
 async fn each_envoy_admin_query_needs_its_own_permission() {
     let (server, jane) = with_rules(json!([{"access": ["VIEW_STATS", "VIEW_CLUSTERS"]}])).await;
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "dp-1").unwrap(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1"}}).into(),

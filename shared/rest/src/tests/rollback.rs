@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use proptest::prelude::*;
 use ursa_model::Timestamp;
-use ursa_state::{KeyFilter, observed::ObservedChange};
+use ursa_state::{KeyFilter, observed::ObservedStateChange};
 
 use super::{
     history::{P, permission},
@@ -221,7 +221,7 @@ async fn rollback_to_a_now_invalid_resource_is_rejected_by_name() {
 
     // A rollback cannot delete a mesh with proxies, or a zone that is connected.
     server.put("/meshes/busy", json!({"type": "Mesh", "name": "busy"})).await.is(201);
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "busy", "d").unwrap(),
         labels: Default::default(),
         spec: a_dataplane("d").into(),
@@ -357,7 +357,7 @@ async fn concurrent_write_makes_the_rollback_conflict() {
     let set = Changeset::atomic(RequestId(1), Timestamp(1), plan.ops);
     let applied = server.memory.apply(&StoreCommand::Change(set));
     assert!(
-        matches!(applied.rejected, Some((0, ursa_state::OpError::Conflict { .. }))),
+        matches!(applied.rejected, Some((0, ursa_state::WriteOpError::Conflict { .. }))),
         "{applied:?}"
     );
 }

@@ -1,6 +1,6 @@
 //! The endpoints that describe the control plane and its state.
 
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 use ursa_backend::{ApiBackend, ProposeError, StoreUnavailable, bootstrap::ensure_defaults};
@@ -111,7 +111,7 @@ async fn overviews_join_resources_with_their_insights() {
             .await
             .is(201);
     }
-    let put = |kind, mesh, name, spec: Value| ObservedChange::Put {
+    let put = |kind, mesh, name, spec: Value| ObservedStateChange::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
         spec: spec.into(),

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use ursa_backend::ApiBackend;
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::{
     table::{As, Table, gets},
@@ -248,7 +248,7 @@ async fn invalid_watch_request_is_rejected_with_advice() {
 async fn watch_of_observed_resources_has_no_resume_ids() {
     let server = Server::global().await;
     let key = |name: &str| ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
-    let seen = |name: &str, port: u16| ObservedChange::Put {
+    let seen = |name: &str, port: u16| ObservedStateChange::Put {
         key: key(name),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port}]}}).into(),
@@ -261,7 +261,7 @@ async fn watch_of_observed_resources_has_no_resume_ids() {
     server.memory.observe([seen("b", 2)]);
     let message = stream.next().await.unwrap();
     assert_eq!((short(&message), message.get("id")), ("put b".to_owned(), None));
-    server.memory.observe([ObservedChange::Delete(key("a")), seen("c", 1)]);
+    server.memory.observe([ObservedStateChange::Delete(key("a")), seen("c", 1)]);
     assert_eq!(short(&stream.next().await.unwrap()), "delete a");
     assert_eq!(short(&stream.next().await.unwrap()), "put c");
 }
@@ -270,7 +270,7 @@ async fn watch_of_observed_resources_has_no_resume_ids() {
 async fn watch_retains_no_old_values_of_the_other_tier() {
     let server = Server::global().await;
     let key = ResourceKey::new(Kind::Dataplane, "default", "a").unwrap();
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: key.clone(),
         labels: Default::default(),
         spec: json!({"networking": {"address": "127.0.0.1"}}).into(),
@@ -280,7 +280,7 @@ async fn watch_retains_no_old_values_of_the_other_tier() {
     let proxy = Arc::downgrade(server.memory.observed().borrow().get(&key).unwrap());
     let mut meshes = Stream::of(&server, "/meshes?watch").await;
     meshes.until_mark().await;
-    server.memory.observe([ObservedChange::Delete(key)]);
+    server.memory.observe([ObservedStateChange::Delete(key)]);
     assert!(proxy.upgrade().is_none());
     drop(meshes);
 

@@ -2,7 +2,7 @@
 
 use ursa_runtime::{serve::ShutdownSignal, stages};
 
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 
 use super::*;
 use ursa_backend::{ProposeError, StoreUnavailable};
@@ -268,7 +268,7 @@ fn progress(server: &Server, zone: &str, stored: Option<u64>, instance: &str) {
     if let Some(progress) = progress {
         spec["ursaProgress"] = progress;
     }
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Default::default(),
         spec: spec.into(),
@@ -317,7 +317,7 @@ async fn write_is_not_applied_if_a_zone_refuses_it() {
     let view = server.memory.now().durable;
     let refused = json!([{"type": "MeshTrafficPermission", "mesh": "default", "name": "p", "revision": (view.revision() + 1).to_string()}]);
     let progress = json!({"history": view.history_id().to_string(), "stored": "1000", "refused": refused});
-    server.memory.observe([ObservedChange::Put {
+    server.memory.observe([ObservedStateChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
         labels: Default::default(),
         spec: json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}], "ursaProgress": progress}).into(),

@@ -30,11 +30,11 @@ use ursa_model::{
         table::{self, LabelOrAnnotation},
     },
     read::ParsedSpec,
-    request_rules::{self, OldZoneFallback},
+    request_rules::{self, OldZonePolicyFallback},
     sni::sni,
     validate::FieldViolation,
 };
-use ursa_pki::token::{TokenSecretFamily, stored::SecretPurpose};
+use ursa_pki::token::{TokenSecretFamily, stored::TokenSecretPurpose};
 use ursa_policy::select::PolicyRole;
 use ursa_state::{ResourceCatalog, WriteOp};
 
@@ -125,7 +125,7 @@ fn about_older_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<S
         Kind::MeshHTTPRoute => "a rule with ExternalAuth answers 500",
         _ => return None,
     };
-    if request_rules::fallback(resource.kind(), &resource.spec.value()) == OldZoneFallback::Unchanged {
+    if request_rules::fallback(resource.kind(), &resource.spec.value()) == OldZonePolicyFallback::Unchanged {
         return None;
     }
     let zones = older_zones(catalog)?;
@@ -182,11 +182,11 @@ fn about_destinations(resource: &Resource, catalog: &ResourceCatalog) -> Vec<Str
 
 /// Computes the warnings of stored resources. Use one value for all resources of one catalog, so that each Dataplane is read only once.
 #[derive(Default)]
-pub struct StoredWarnings {
+pub struct ResourceWarningChecker {
     by_mesh: BTreeMap<String, MeshCheckCache>,
 }
 
-impl StoredWarnings {
+impl ResourceWarningChecker {
     /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now, and one if it
     /// selects no proxy. Other kinds get none. Pass the same `catalog` in every call.
     pub fn of(&mut self, stored: &Resource, catalog: &ResourceCatalog) -> Vec<String> {
@@ -231,9 +231,9 @@ fn of_stored(stored: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCac
         .collect()
 }
 
-/// Adds the [`StoredWarnings`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
+/// Adds the warnings of [`ResourceWarningChecker`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
 pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &ResourceCatalog) -> Cow<'a, Resource> {
-    let found = StoredWarnings::default().of(&shown, catalog);
+    let found = ResourceWarningChecker::default().of(&shown, catalog);
     if found.is_empty() {
         return shown;
     }
@@ -259,7 +259,7 @@ fn about_secret(resource: &Resource) -> Option<String> {
         Kind::Secret => name.starts_with("dataplane-token-signing-key-"),
         _ => !key.is_empty(),
     };
-    let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != SecretPurpose::Misnamed));
+    let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != TokenSecretPurpose::Misnamed));
     (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a signing key needs a name such as {key:?}"))
 }
 

@@ -13,7 +13,7 @@ use ursa_model::{
 };
 use ursa_questions::{
     question,
-    survey::{ZoneAuthorities, ZoneReplies},
+    survey::{ZoneCaStatus, ZoneReplies},
 };
 use ursa_rollout::{ca, relays};
 use ursa_state::{ApplyOutcome, ResourceCatalog};
@@ -21,12 +21,12 @@ use ursa_state::{ApplyOutcome, ResourceCatalog};
 use super::write::{Write, WriteId, commit_with};
 use crate::base::{Error, HandlerResult, ok};
 use crate::routes;
-use crate::routing::{ApiRoute, RequestContext, RequiredRight, TypedBody};
+use crate::routing::{ApiRoute, RequestContext, RequiredPermission, TypedBody};
 
 const TITLE: &str = "Could not rotate the CA";
 
 pub(super) fn routes() -> Vec<ApiRoute> {
-    let right = RequiredRight::AnyRole("the resource of type \"MeshIdentity\"");
+    let right = RequiredPermission::AnyRole("the resource of type \"MeshIdentity\"");
     let may_change = "The role must allow changing the MeshIdentity.";
     routes! { [tag: "Changes"]
         /// The CAs of each zone, and what a rotation waits for
@@ -39,9 +39,9 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     }
 }
 
-async fn survey(call: &RequestContext) -> Result<ZoneReplies<ZoneAuthorities>, Error> {
+async fn survey(call: &RequestContext) -> Result<ZoneReplies<ZoneCaStatus>, Error> {
     let mesh = call.mesh()?.to_owned();
-    Ok(call.survey(question::AuthoritiesQuery { mesh }).await)
+    Ok(call.survey(question::ZoneCaQuery { mesh }).await)
 }
 
 async fn get(call: RequestContext) -> HandlerResult<MeshCaStatus> {

@@ -7,7 +7,7 @@ use ursa_backend::{
     ControlPlaneMode,
     validation::{
         ValidationFindings,
-        earlier::{StoredVersion, has_spec},
+        earlier::{StoredResourceVersion, has_spec},
         widening::{ScopeWidenings, zone_label},
     },
 };
@@ -57,7 +57,7 @@ pub(crate) fn tolerate(stored: &Resource, document: &mut Cow<'_, Document>, find
     if document.found.is_empty() && *findings == ValidationFindings::default() {
         return Vec::new();
     }
-    let stored = StoredVersion::of(stored, &document.spec);
+    let stored = StoredResourceVersion::of(stored, &document.spec);
     let Document { labels, found, .. } = document.to_mut();
     let all = [
         found,

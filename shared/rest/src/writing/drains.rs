@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_rollout::drain::{self, DrainDirection, DrainPlan, DrainRefusal, DrainRequest, DrainStatus, ZoneDrain};
+use ursa_rollout::drain::{self, DrainDirection, DrainPlan, DrainRequest, DrainStartError, DrainStatus, ZoneDrain};
 use ursa_state::{
     ApplyOutcome, ResourceCatalog, WriteOp, WritePrecondition,
-    records::{self, RecordKind},
+    records::{self, InternalRecordKind},
 };
 
 use super::held;
@@ -67,10 +67,10 @@ async fn status(call: RequestContext) -> HandlerResult<DrainStatus> {
     ok(&status)
 }
 
-fn refused(refusal: DrainRefusal) -> Error {
+fn refused(refusal: DrainStartError) -> Error {
     match refusal {
-        DrainRefusal::Invalid(found) => Error::invalid(START, found),
-        DrainRefusal::Conflict(why) => Error::conflict(why),
+        DrainStartError::Invalid(found) => Error::invalid(START, found),
+        DrainStartError::Conflict(why) => Error::conflict(why),
     }
 }
 
@@ -110,9 +110,9 @@ async fn change(goal: DrainDirection, call: RequestContext, body: TypedBody<Drai
         Ok(Some(record)) => (record.put(zone, &call.catalog.durable), None),
         // An earlier attempt of this request may have caused the conflict. So propose an operation whose precondition always fails. If the
         // store knows the request id, it returns the earlier attempt's result. Otherwise it rejects the operation.
-        Err(DrainRefusal::Conflict(why)) if id.chosen => {
+        Err(DrainStartError::Conflict(why)) if id.chosen => {
             let expect = WritePrecondition::Version(NO_VERSION);
-            let key = records::key(&RecordKind::Drain.named(zone));
+            let key = records::key(&InternalRecordKind::Drain.named(zone));
             (key.map(|key| WriteOp::Delete { key, expect }), Some(why))
         }
         Err(refusal) => return Err(refused(refusal)),

@@ -9,7 +9,7 @@ use ursa_model::{
 };
 use ursa_state::{
     Changeset, RequestId, WriteOp,
-    records::{self, RecordKind},
+    records::{self, InternalRecordKind},
 };
 use uuid::Uuid;
 
@@ -68,7 +68,7 @@ async fn forget(call: RequestContext) -> HandlerResult<ItemList<LostProxy>> {
 
 /// Returns the deletions of the records that are older than any listed loss, except those in `kept`.
 fn pruned(call: &RequestContext, kept: &[String], now: Timestamp) -> Vec<WriteOp> {
-    let records = RecordKind::ForgottenProxy.list(&call.catalog.durable);
+    let records = InternalRecordKind::ForgottenProxy.list(&call.catalog.durable);
     let outdated = records.filter(|one| one.modified.0 + LISTED < now.0 && kept.iter().all(|name| name != one.name()));
     outdated.take(MAX_PRUNED).map(|one| WriteOp::delete(one.key.clone())).collect()
 }

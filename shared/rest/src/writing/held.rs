@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use ursa_api::deletions::{BackupDifference, HeldDrain, HeldResource, HeldResources, RestoredResources};
+use ursa_api::deletions::{BackupDifference, HeldDrain, ResourcePendingDeletion, RestoredResources, ZonePendingDeletions};
 use ursa_backend::validation::token_family;
 use ursa_model::{
     Kind, ResourceKey, Timestamp,
@@ -16,7 +16,7 @@ use ursa_model::{
     labels,
 };
 use ursa_questions::{
-    question::{self, HeldAction},
+    question::{self, PendingDeletionAction},
     survey::ZoneReplies,
 };
 use ursa_rollout::drain::{DrainDirection, DrainPhase, DrainRecord, ZoneDrain};
@@ -45,8 +45,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 }
 
 /// Asks these zones about the resources that they hold. An empty list asks all zones.
-async fn ask(call: &RequestContext, zones: Vec<String>, action: HeldAction) -> ZoneReplies<HeldResources> {
-    call.survey(question::HeldDeletionsQuery { zones, action }).await
+async fn ask(call: &RequestContext, zones: Vec<String>, action: PendingDeletionAction) -> ZoneReplies<ZonePendingDeletions> {
+    call.survey(question::PendingDeletionsQuery { zones, action }).await
 }
 
 /// Returns the zone in the parameter `zone`, or no zone if the parameter is absent.
@@ -61,7 +61,7 @@ fn selected(call: &RequestContext) -> Result<Vec<String>, Error> {
 }
 
 /// Sends the action to the selected zones, and answers with their lists.
-async fn act(call: &RequestContext, action: HeldAction) -> HandlerResult<ZoneReplies<HeldResources>> {
+async fn act(call: &RequestContext, action: PendingDeletionAction) -> HandlerResult<ZoneReplies<ZonePendingDeletions>> {
     let mut survey = ask(call, selected(call)?, action).await;
     let is_admin = call.is_admin();
     for item in survey.zones.iter_mut().flat_map(|zone| &mut zone.items) {
@@ -73,11 +73,11 @@ async fn act(call: &RequestContext, action: HeldAction) -> HandlerResult<ZoneRep
     ok(&survey)
 }
 
-async fn list(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
-    act(&call, HeldAction::List).await
+async fn list(call: RequestContext) -> HandlerResult<ZoneReplies<ZonePendingDeletions>> {
+    act(&call, PendingDeletionAction::List).await
 }
 
-async fn decide(call: &RequestContext, action: HeldAction, event: &str) -> HandlerResult<ZoneReplies<HeldResources>> {
+async fn decide(call: &RequestContext, action: PendingDeletionAction, event: &str) -> HandlerResult<ZoneReplies<ZonePendingDeletions>> {
     require_writes(call)?;
     let answer = act(call, action).await?;
     let (zone, kind) = (call.query.first("zone"), call.query.first("type"));
@@ -104,7 +104,7 @@ async fn require_owners(call: &RequestContext, kind: Option<Kind>) -> Result<(),
             .and_then(|key| call.catalog.get(&key)?.spec::<ZoneInsight>().ok());
         insight.is_some_and(|insight| insight.is_online())
     };
-    let held = ask(call, selected(call)?, HeldAction::List).await.zones;
+    let held = ask(call, selected(call)?, PendingDeletionAction::List).await.zones;
     let absent: BTreeSet<&String> = held
         .iter()
         .flat_map(|held| &held.of_zones)
@@ -119,7 +119,7 @@ async fn require_owners(call: &RequestContext, kind: Option<Kind>) -> Result<(),
     }
 }
 
-async fn confirm(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
+async fn confirm(call: RequestContext) -> HandlerResult<ZoneReplies<ZonePendingDeletions>> {
     let kind = match call.query.first("type") {
         "" => None,
         text => Some(
@@ -130,11 +130,11 @@ async fn confirm(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResource
     if call.catalog.durable.origin().is_some() && !call.query.flag("force")? {
         require_owners(&call, kind).await?;
     }
-    decide(&call, HeldAction::Confirm(kind), "held_removals_confirmed").await
+    decide(&call, PendingDeletionAction::Confirm(kind), "held_removals_confirmed").await
 }
 
-async fn keep(call: RequestContext) -> HandlerResult<ZoneReplies<HeldResources>> {
-    decide(&call, HeldAction::Keep, "held_removals_kept").await
+async fn keep(call: RequestContext) -> HandlerResult<ZoneReplies<ZonePendingDeletions>> {
+    decide(&call, PendingDeletionAction::Keep, "held_removals_kept").await
 }
 
 /// Returns the record that continues a drain at the step that zones still follow. A drain in part is paused, because its gates have lost
@@ -177,8 +177,8 @@ pub(super) async fn lost_drain(call: &RequestContext, zone: &str) -> Option<Lost
     if ZoneDrain::get(&call.catalog.durable, zone).is_some() {
         return None;
     }
-    let survey = ask(call, Vec::new(), HeldAction::List).await;
-    let shift = |held: &HeldResources| {
+    let survey = ask(call, Vec::new(), PendingDeletionAction::List).await;
+    let shift = |held: &ZonePendingDeletions| {
         let mut drains = held.items.iter().filter_map(|item| item.drain.as_ref());
         drains.find(|drain| drain.zone == zone).map(|drain| drain.shift.clone())
     };
@@ -198,7 +198,7 @@ pub(super) async fn lost_drain(call: &RequestContext, zone: &str) -> Option<Lost
 }
 
 /// Returns the document that stores a held resource, or the reason why the resource is left out.
-fn document(item: &HeldResource, catalog: &ResourceCatalog) -> Result<Value, &'static str> {
+fn document(item: &ResourcePendingDeletion, catalog: &ResourceCatalog) -> Result<Value, &'static str> {
     let kind = item.kind.parse::<Kind>().map_err(|_| "this version does not know its type")?;
     let descriptor = kind.descriptor();
     let key = ResourceKey::new(kind, &item.mesh, &item.name).map_err(|_| "its name is invalid")?;
@@ -236,7 +236,7 @@ fn document(item: &HeldResource, catalog: &ResourceCatalog) -> Result<Value, &'s
 }
 
 /// Returns the operation that deletes a resource again which the backup has brought back, or the reason why it is left out.
-fn deletion(item: &HeldResource, catalog: &ResourceCatalog) -> Result<WriteOp, &'static str> {
+fn deletion(item: &ResourcePendingDeletion, catalog: &ResourceCatalog) -> Result<WriteOp, &'static str> {
     let key = item
         .kind
         .parse()
@@ -258,15 +258,15 @@ fn deletion(item: &HeldResource, catalog: &ResourceCatalog) -> Result<WriteOp, &
 }
 
 /// Whether a zone holds the deletion of a Secret that may only have been limited to other zones. The zone cannot tell these apart.
-fn may_be_withdrawn(item: &HeldResource) -> bool {
+fn may_be_withdrawn(item: &ResourcePendingDeletion) -> bool {
     item.in_backup == Some(BackupDifference::DeletedSince)
         && item.kind == Kind::Secret.name()
         && token_family(Kind::Secret, &item.mesh, &item.name).is_none()
 }
 
 /// Whether every zone is known to hold the same change.
-fn is_held_by_all(item: &HeldResource, all: &ZoneReplies<HeldResources>) -> bool {
-    let is_same = |other: &HeldResource| {
+fn is_held_by_all(item: &ResourcePendingDeletion, all: &ZoneReplies<ZonePendingDeletions>) -> bool {
+    let is_same = |other: &ResourcePendingDeletion| {
         (&other.kind, &other.mesh, &other.name, &other.in_backup) == (&item.kind, &item.mesh, &item.name, &item.in_backup)
     };
     all.missing.is_empty() && all.zones.iter().all(|zone| zone.items.iter().any(is_same))
@@ -284,7 +284,7 @@ async fn restore(call: RequestContext) -> HandlerResult<RestoredResources> {
             "the parameter zone must name the zone whose resources are stored",
         ));
     }
-    let mut survey = ask(&call, zones, HeldAction::Export).await;
+    let mut survey = ask(&call, zones, PendingDeletionAction::Export).await;
     let Some(held) = survey.zones.pop() else {
         let why = survey.missing.pop().map(|missing| missing.reason).unwrap_or_default();
         return Err(Error::conflict(format_args!("the zone's resources are not known: {why}")));
@@ -292,7 +292,7 @@ async fn restore(call: RequestContext) -> HandlerResult<RestoredResources> {
     let (mut result, mut documents, mut ops) = (RestoredResources::default(), Vec::new(), Vec::new());
     let view = &call.catalog.durable;
     let of_all = match held.items.iter().any(may_be_withdrawn) {
-        true => Some(ask(&call, Vec::new(), HeldAction::List).await),
+        true => Some(ask(&call, Vec::new(), PendingDeletionAction::List).await),
         false => None,
     };
     for item in &held.items {
@@ -320,7 +320,8 @@ async fn restore(call: RequestContext) -> HandlerResult<RestoredResources> {
         let (planned, warnings) = changesets::Request::restoring(documents)?.plan(&call, "", TITLE).await?;
         // A new Mesh brings default policies. Leave out those that the zone does not hold, because a user has deleted them.
         let is_held = |key: &ResourceKey| {
-            let is_it = |item: &HeldResource| item.name == key.name() && item.mesh == key.mesh() && item.kind == key.kind().name();
+            let is_it =
+                |item: &ResourcePendingDeletion| item.name == key.name() && item.mesh == key.mesh() && item.kind == key.kind().name();
             key.kind().descriptor().policy.is_none() || held.items.iter().any(is_it)
         };
         ops.extend(planned.into_iter().filter(|op| is_held(op.key())));
@@ -344,7 +345,7 @@ async fn restore(call: RequestContext) -> HandlerResult<RestoredResources> {
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{ControlPlaneRole, ObservedView, PutOp, StoreView, WriteOp, WritePrecondition};
+    use ursa_state::{ControlPlaneRole, ObservedStateView, PutOp, StoreView, WriteOp, WritePrecondition};
 
     use super::*;
 
@@ -361,7 +362,7 @@ mod tests {
         let catalog = ResourceCatalog {
             role: ControlPlaneRole::Global,
             durable: StoreView::default().preview(vec![WriteOp::Put(put)]).unwrap().0,
-            observed: ObservedView::default(),
+            observed: ObservedStateView::default(),
         };
         let of = |kind: &str, mesh: &str, name: &str, spec: Value| {
             let item = json!({"type": kind, "mesh": mesh, "name": name, "content": [{"kuma.io/origin": "global", "team": "a"}, spec]});

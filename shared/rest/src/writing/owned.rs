@@ -10,7 +10,7 @@ use ursa_model::{
 
 use crate::base::{HandlerResult, ok};
 use crate::routing::{ApiRoute, RequestContext};
-use crate::{reading::stored, routes, warnings::StoredWarnings};
+use crate::{reading::stored, routes, warnings::ResourceWarningChecker};
 
 pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Changes", global_only: true]
@@ -26,7 +26,7 @@ async fn get(call: RequestContext) -> HandlerResult<OwnedResources> {
     // The owner label alone is not enough: a zone can set it on its own resources, which are then synced to the global. `owner` excludes
     // those resources.
     let owned = stored.filter(|stored| super::ownership::owner(stored) == Some(zone));
-    let mut warnings = StoredWarnings::default();
+    let mut warnings = ResourceWarningChecker::default();
     let resources = owned.map(|stored| OwnedResource {
         key: stored.key.clone(),
         labels: stored.labels.clone(),

@@ -13,7 +13,7 @@ use ursa_model::{
 };
 use ursa_questions::{
     question::{self, PlannedResource},
-    survey::{ZonePlan, ZoneReplies},
+    survey::{ZoneChangePlan, ZoneReplies},
 };
 use ursa_state::ResourceChange;
 
@@ -55,7 +55,7 @@ pub(crate) async fn of(call: &RequestContext, changes: &[ResourceChange]) -> Res
         .map(|change| change.before.as_ref().map(|before| before.mod_revision))
         .collect();
     let resources = json!([planned.iter().map(content).collect::<Vec<_>>(), revisions]);
-    let survey: ZoneReplies<ZonePlan> = call.survey(question::PlanQuery { changes: planned }).await;
+    let survey: ZoneReplies<ZoneChangePlan> = call.survey(question::ChangePlanQuery { changes: planned }).await;
     let digests: Vec<_> = survey.zones.iter().map(|zone| (&zone.zone, &zone.digest)).collect();
     let missing: Vec<_> = survey.missing.iter().map(|missing| &missing.zone).collect();
     let hash = Sha256::digest(json!([resources, digests, missing]).to_string());

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use ursa_api::history::{ChangeSummary, ChangeWithValues, RollbackResult, SkippedResource};
 use ursa_model::{Kind, ResourceKey};
 use ursa_rollout::ActiveRollout;
-use ursa_state::{ApplyOutcome, KeyFilter, LogEntry, OpResult, ResourceCatalog, ResourceChange, WriteOp};
+use ursa_state::{ApplyOutcome, KeyFilter, LogEntry, ResourceCatalog, ResourceChange, WriteOp, WriteOpResult};
 
 use super::ownership;
 use super::rollback_plan::{self, Plan, Skipped};
@@ -160,7 +160,7 @@ pub(super) fn committed<R>(
 
 /// What the changeset changed, including resources that were deleted with their owners. A retry gets the result of the first request.
 fn recorded(after: &ResourceCatalog, applied: &ApplyOutcome) -> Option<LogEntry> {
-    if applied.results.iter().all(|result| *result == OpResult::Unchanged) {
+    if applied.results.iter().all(|result| *result == WriteOpResult::Unchanged) {
         return None;
     }
     let shown = |key: &ResourceKey| !key.kind().descriptor().internal;

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use ursa_backend::{
     ControlPlaneMode,
     validation::{
-        CandidateResource, label_field,
+        ResourceToValidate, label_field,
         widening::{ScopeWidenings, empty_fields},
     },
 };
@@ -136,8 +136,8 @@ impl Document {
     }
 
     /// Returns the resource that the document would write under this key, for validation.
-    pub(crate) fn candidate<'a>(&'a self, kind: Kind, mesh: &'a str, name: &'a str) -> CandidateResource<'a> {
-        CandidateResource {
+    pub(crate) fn candidate<'a>(&'a self, kind: Kind, mesh: &'a str, name: &'a str) -> ResourceToValidate<'a> {
+        ResourceToValidate {
             kind,
             mesh,
             name,

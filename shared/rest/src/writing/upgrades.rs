@@ -9,7 +9,7 @@ use ursa_model::{ResourceKey, Timestamp, duration::GoDuration, kind::rollout::Ro
 use ursa_questions::{
     question,
     survey::ZoneReplies,
-    upgrade::{UpgradeOrder, ZoneUpgrade},
+    upgrade::{ProxyUpgradeCommand, ZoneUpgrade},
 };
 use ursa_rollout::{start, upgrade};
 
@@ -48,7 +48,7 @@ async fn survey(call: &RequestContext) -> Result<ZoneReplies<ZoneUpgrade>, Error
     if ResourceKey::mesh_itself(mesh).ok().and_then(|key| call.catalog.get(&key)).is_none() {
         return Err(Error::not_found("Could not find the mesh"));
     }
-    let (mesh, order, units) = (mesh.to_owned(), UpgradeOrder::Look, BTreeMap::new());
+    let (mesh, order, units) = (mesh.to_owned(), ProxyUpgradeCommand::Look, BTreeMap::new());
     Ok(call.survey(question::UpgradeQuery { mesh, order, units }).await)
 }
 

@@ -12,7 +12,7 @@ use ursa_api::writes::WriteResult;
 use ursa_backend::{ProposeError, ProvisionalProposeError, ReadFreshness};
 use ursa_model::{ResourceKey, Timestamp};
 use ursa_runtime::{error::ErrorChain, stages};
-use ursa_state::{ApplyOutcome, Changeset, CommitCondition, OpError, OpResult, RequestId, ResourceCatalog, WriteOp};
+use ursa_state::{ApplyOutcome, Changeset, CommitCondition, RequestId, ResourceCatalog, WriteOp, WriteOpError, WriteOpResult};
 use uuid::Uuid;
 
 use super::{ownership, rollout_guard::Aborts};
@@ -205,8 +205,8 @@ pub(super) fn names_version(call: &RequestContext) -> bool {
 /// Whether the store rejected a write because another write has made the request's `If-Match` or `If-None-Match` false.
 fn has_lost_condition(call: &RequestContext, applied: &ApplyOutcome, subject: &ResourceKey) -> bool {
     match &applied.rejected {
-        Some((_, OpError::Conflict { key, want, .. })) => key == subject && (*want == NO_VERSION || names_version(call)),
-        Some((_, OpError::Exists(key))) => key == subject && call.headers.get(header::IF_NONE_MATCH).is_some_and(|tags| tags == "*"),
+        Some((_, WriteOpError::Conflict { key, want, .. })) => key == subject && (*want == NO_VERSION || names_version(call)),
+        Some((_, WriteOpError::Exists(key))) => key == subject && call.headers.get(header::IF_NONE_MATCH).is_some_and(|tags| tags == "*"),
         _ => false,
     }
 }
@@ -308,7 +308,7 @@ pub fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
 /// Records when a write was received and committed, for latency measurements. Skips writes that changed nothing, because they have no
 /// revision of their own.
 fn record_stages(call: &RequestContext, applied: &ApplyOutcome, subject: &str, received_ns: u64, committed_ns: u64) {
-    let changed = applied.rejected.is_none() && applied.results.iter().any(|r| *r != OpResult::Unchanged);
+    let changed = applied.rejected.is_none() && applied.results.iter().any(|r| *r != WriteOpResult::Unchanged);
     if !call.api().site.is_global() || !changed {
         return;
     }
@@ -323,9 +323,11 @@ fn answer(applied: &ApplyOutcome, subject: &ResourceKey, warnings: Vec<String>, 
         return rejected(reason, subject, title).into_response();
     }
     match applied.results.first() {
-        Some(OpResult::Created) => json(StatusCode::CREATED, &WriteResult { warnings }),
-        Some(OpResult::Updated | OpResult::Unchanged | OpResult::Deleted(_)) => json(StatusCode::OK, &WriteResult { warnings }),
-        Some(OpResult::Refused(reason)) => rejected(reason, subject, title).into_response(),
+        Some(WriteOpResult::Created) => json(StatusCode::CREATED, &WriteResult { warnings }),
+        Some(WriteOpResult::Updated | WriteOpResult::Unchanged | WriteOpResult::Deleted(_)) => {
+            json(StatusCode::OK, &WriteResult { warnings })
+        }
+        Some(WriteOpResult::Refused(reason)) => rejected(reason, subject, title).into_response(),
         None => {
             error!(%subject, "the store applied a write without returning its result");
             Error::internal(title).into_response()
@@ -333,15 +335,15 @@ fn answer(applied: &ApplyOutcome, subject: &ResourceKey, warnings: Vec<String>, 
     }
 }
 
-pub(crate) fn rejected(reason: &OpError, subject: &ResourceKey, title: &'static str) -> Error {
+pub(crate) fn rejected(reason: &WriteOpError, subject: &ResourceKey, title: &'static str) -> Error {
     match reason {
-        OpError::Missing(key) if key == subject => Error::not_found(title),
-        OpError::Conflict { key, want: NO_VERSION, .. } => {
+        WriteOpError::Missing(key) if key == subject => Error::not_found(title),
+        WriteOpError::Conflict { key, want: NO_VERSION, .. } => {
             Error::precondition_failed(format!("{key} has changed since you read it: read it again"))
         }
-        OpError::Exists(_) | OpError::Missing(_) | OpError::Conflict { .. } => Error::conflict(reason),
-        OpError::OwnerMissing(owner) => Error::mesh_missing(title, owner.name()),
-        OpError::OwnerCycle(_) => {
+        WriteOpError::Exists(_) | WriteOpError::Missing(_) | WriteOpError::Conflict { .. } => Error::conflict(reason),
+        WriteOpError::OwnerMissing(owner) => Error::mesh_missing(title, owner.name()),
+        WriteOpError::OwnerCycle(_) => {
             error!(error = %ErrorChain(reason), "a write of the API was malformed");
             Error::internal(title)
         }

@@ -10,7 +10,7 @@ use ursa_model::{
         mesh_load_balancing_strategy::{LoadBalancerType, LoadBalancingConf},
     },
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CalledServicePort, TrafficQuery};
 
@@ -34,9 +34,9 @@ const MAX_LISTED: usize = 200;
 #[serde(default, rename_all = "camelCase")]
 pub struct DrainPlan {
     /// The services whose calls stay in the zone.
-    pub stays: Vec<StayingService>,
+    pub stays: Vec<ServiceKeptInDrain>,
     /// The services whose calls move.
-    pub moves: Vec<MovingService>,
+    pub moves: Vec<ServiceShiftedByDrain>,
     /// Number of services that were cut from `stays` and `moves` because those lists were too long.
     pub unlisted: usize,
     /// The gateways that will report "not ready", as `mesh/workload`.
@@ -50,7 +50,7 @@ pub struct DrainPlan {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Staying")]
-pub struct StayingService {
+pub struct ServiceKeptInDrain {
     pub mesh: String,
     pub name: String,
     pub calls_per_second: f64,
@@ -61,21 +61,21 @@ pub struct StayingService {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Moving")]
-pub struct MovingService {
+pub struct ServiceShiftedByDrain {
     pub mesh: String,
     pub name: String,
     /// Number of ready instances of the service in the drained zone.
     pub instances: usize,
     /// The current rate of calls to the service in the drained zone.
     pub calls_per_second: f64,
-    pub takers: Vec<TakeoverZone>,
+    pub takers: Vec<DrainTakeoverZone>,
 }
 
 /// Another zone that takes over calls to a service during a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "Taker")]
-pub struct TakeoverZone {
+pub struct DrainTakeoverZone {
     pub zone: String,
     pub instances: usize,
     /// The current rate of calls to the service in this zone.
@@ -130,7 +130,7 @@ impl Rates {
 
 impl DrainPlan {
     /// Predicts the effect of draining `zone`. `respondent` supplies the traffic statistics; without it, all call rates are zero.
-    pub async fn of(zone: &str, catalog: &ResourceCatalog, respondent: Option<&dyn QueryHandler>) -> Self {
+    pub async fn of(zone: &str, catalog: &ResourceCatalog, respondent: Option<&dyn DiagnosticQueryHandler>) -> Self {
         let (mut sample, mut services) = (TrafficSample::default(), Services::of(zone, catalog));
         if let Some(respondent) = respondent {
             let query = TrafficQuery {
@@ -164,7 +164,7 @@ impl DrainPlan {
     }
 
     fn stay(&mut self, mesh: &str, name: String, calls_per_second: f64, why: &str) {
-        self.stays.push(StayingService {
+        self.stays.push(ServiceKeptInDrain {
             mesh: mesh.to_owned(),
             name,
             calls_per_second,
@@ -184,13 +184,13 @@ impl DrainPlan {
                 continue;
             }
             let all = float(takers.values().sum::<usize>() as u64);
-            let taker = |(zone, instances): (&String, &usize)| TakeoverZone {
+            let taker = |(zone, instances): (&String, &usize)| DrainTakeoverZone {
                 zone: zone.clone(),
                 instances: *instances,
                 calls_per_second: rates.in_zone(index, zone),
                 calls_per_second_after: rates.in_zone(index, zone) + moved * float(*instances as u64) / all,
             };
-            self.moves.push(MovingService {
+            self.moves.push(ServiceShiftedByDrain {
                 mesh: mesh.clone(),
                 name: name.clone(),
                 instances: service.instances,

@@ -15,7 +15,7 @@ use ursa_model::{
 };
 use ursa_state::{
     ResourceCatalog, StoreView, WriteOp,
-    records::{self, RecordKind, StoredRecord, UnreadableRecord},
+    records::{self, InternalRecordKind, StoredRecord, UnreadableRecord},
 };
 
 use super::zones::{self, Lag};
@@ -132,7 +132,7 @@ pub struct DrainRecord {
 }
 
 impl StoredRecord for DrainRecord {
-    const KIND: RecordKind = RecordKind::Drain;
+    const KIND: InternalRecordKind = InternalRecordKind::Drain;
 }
 
 impl DrainRecord {

@@ -57,7 +57,7 @@ pub struct DrainResult {
 
 /// Why a drain or undrain does not start.
 #[derive(Clone, Debug)]
-pub enum DrainRefusal {
+pub enum DrainStartError {
     /// The request must be corrected.
     Invalid(FieldViolations),
     /// The current state of the zones does not allow the request. The text says how to continue.
@@ -68,8 +68,8 @@ impl DrainRequest {
     /// Checks the request's own fields.
     ///
     /// # Errors
-    /// [`DrainRefusal::Invalid`].
-    pub fn validate(&self, goal: DrainDirection) -> Result<(), DrainRefusal> {
+    /// [`DrainStartError::Invalid`].
+    pub fn validate(&self, goal: DrainDirection) -> Result<(), DrainStartError> {
         let mut found = FieldViolations::default();
         for (field, given, limits) in [
             ("bake", self.bake, BAKE_LIMITS),
@@ -91,14 +91,14 @@ impl DrainRequest {
         if found.is_empty() {
             Ok(())
         } else {
-            Err(DrainRefusal::Invalid(found))
+            Err(DrainStartError::Invalid(found))
         }
     }
 
     /// Returns the zone's stored drain. No step can follow an unreadable one, so only a request with `now` and `force` may replace that.
-    fn stored(&self, zone: &str, catalog: &ResourceCatalog) -> Result<DrainRecord, DrainRefusal> {
+    fn stored(&self, zone: &str, catalog: &ResourceCatalog) -> Result<DrainRecord, DrainStartError> {
         match ZoneDrain::get(&catalog.durable, zone) {
-            Some(ZoneDrain { unreadable: Some(why), .. }) if !(self.now && self.force) => Err(DrainRefusal::Conflict(why.explained())),
+            Some(ZoneDrain { unreadable: Some(why), .. }) if !(self.now && self.force) => Err(DrainStartError::Conflict(why.explained())),
             drain => Ok(drain.map(|drain| drain.record).unwrap_or_default()),
         }
     }
@@ -106,17 +106,17 @@ impl DrainRequest {
     /// Returns the record to store in order to begin or continue a drain. Returns `None` if the zone is already drained.
     ///
     /// # Errors
-    /// [`DrainRefusal::Conflict`].
+    /// [`DrainStartError::Conflict`].
     pub fn drain(
         &self,
         zone: &str,
         plan: &DrainPlan,
         catalog: &ResourceCatalog,
         now: Timestamp,
-    ) -> Result<Option<DrainRecord>, DrainRefusal> {
+    ) -> Result<Option<DrainRecord>, DrainStartError> {
         let stored = self.stored(zone, catalog)?;
         if self.drill.is_some() && stored.shift.percent > 0 {
-            return Err(DrainRefusal::Conflict(format!(
+            return Err(DrainStartError::Conflict(format!(
                 "a drill begins with all calls in the zone: run `ursactl zone undrain {zone}` first"
             )));
         }
@@ -139,8 +139,8 @@ impl DrainRequest {
     /// Returns the record to store in order to begin or continue an undrain. Returns `None` if no traffic is shifted away from the zone.
     ///
     /// # Errors
-    /// [`DrainRefusal::Conflict`].
-    pub fn undrain(&self, zone: &str, catalog: &ResourceCatalog, now: Timestamp) -> Result<Option<DrainRecord>, DrainRefusal> {
+    /// [`DrainStartError::Conflict`].
+    pub fn undrain(&self, zone: &str, catalog: &ResourceCatalog, now: Timestamp) -> Result<Option<DrainRecord>, DrainStartError> {
         let stored = self.stored(zone, catalog)?;
         if !stored.is_active() && stored.shift.percent == 0 {
             return Ok(None);
@@ -181,8 +181,8 @@ impl DrainRequest {
     }
 }
 
-fn needs_force(why: &str) -> DrainRefusal {
-    DrainRefusal::Conflict(format!(
+fn needs_force(why: &str) -> DrainStartError {
+    DrainStartError::Conflict(format!(
         "{why}. To continue in spite of this, add --force (\"force\": true at the API)"
     ))
 }

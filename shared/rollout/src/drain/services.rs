@@ -19,7 +19,7 @@ use ursa_model::{
     labels,
     service_labels::MultiZoneServiceKey,
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CalledServicePort, CallingWorkload, TrafficEdge, TrafficQuery};
 
@@ -213,7 +213,7 @@ impl Services {
     }
 
     /// Removes the takers that calls cannot reach: hidden zones without a tunnel, and zones whose ingresses do not answer `zone`.
-    pub(super) async fn exclude_unreachable(&mut self, zone: &str, respondent: &dyn QueryHandler) {
+    pub(super) async fn exclude_unreachable(&mut self, zone: &str, respondent: &dyn DiagnosticQueryHandler) {
         let query = TrafficQuery {
             alarms: true,
             ..TrafficQuery::default()

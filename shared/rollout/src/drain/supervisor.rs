@@ -12,7 +12,7 @@ use ursa_model::{
     drain::DRAINED,
     kind::{dataplane_insight::BEHIND_AFTER, rollout::RolloutGate},
 };
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CallCounts, TrafficEdge, TrafficQuery, ledger::RECENT_SECONDS};
 
@@ -25,7 +25,7 @@ use crate::{
     RolloutScope, TrafficSample, WaveBaseline,
     effect::{self, Effect},
     float,
-    gates::{GateComparison, GateFailure},
+    gates::{RolloutGateFailure, RolloutGateInput},
     sample::{REPORTS_WITHIN, Statistics, seconds},
     watch::{Confirmation, LONGEST_PAUSE, Watch},
     waves::some_of,
@@ -79,7 +79,7 @@ impl DrainSupervisor {
         &mut self,
         drain: &ZoneDrain,
         catalog: &ResourceCatalog,
-        respondent: &dyn QueryHandler,
+        respondent: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) -> Option<DrainRecord> {
         let record = &drain.record;
@@ -162,7 +162,7 @@ impl DrainSupervisor {
         &mut self,
         drain: &ZoneDrain,
         catalog: &ResourceCatalog,
-        respondent: &dyn QueryHandler,
+        respondent: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) -> Option<String> {
         let waited = self.watch.note_stored(now);
@@ -201,7 +201,7 @@ impl DrainSupervisor {
     }
 
     /// Checks whether newer calls fail the same gate as one of `findings`. If so, returns that finding's text.
-    async fn confirm(&mut self, check: &Check<'_>, findings: &[GateFailure]) -> Option<String> {
+    async fn confirm(&mut self, check: &Check<'_>, findings: &[RolloutGateFailure]) -> Option<String> {
         let judge = |later: &TrafficSample| check.findings(&self.baseline, later.clone());
         let confirmed = self.watch.confirm(findings, CONFIRMATION, check.statistics, check.now, judge);
         let (finding, later) = confirmed.await?;
@@ -253,7 +253,7 @@ fn lag(drain: &ZoneDrain, catalog: &ResourceCatalog) -> Option<String> {
 impl Check<'_> {
     /// Runs the health checks (gates) on the calls in `sample`, and returns the problems found. Failures inside the draining zone are
     /// ignored, because such failures are often the reason for the drain. So are the calls that a denial refuses.
-    fn findings(&self, before: &WaveBaseline, mut sample: TrafficSample) -> Vec<GateFailure> {
+    fn findings(&self, before: &WaveBaseline, mut sample: TrafficSample) -> Vec<RolloutGateFailure> {
         let ZoneDrain { zone, record, .. } = self.drain;
         let is_fault_of_zone = |edge: &TrafficEdge, counts: &CallCounts| {
             let failed_in_zone = counts.zones.get(zone).map_or(0, |tries| tries.failed);
@@ -263,11 +263,11 @@ impl Check<'_> {
         if record.goal == DrainDirection::Drain {
             sample.edges.retain(|edge, counts| !is_fault_of_zone(edge, counts));
         }
-        let refusals = crate::refusals::RefusalJudge::new(self.catalog);
+        let refusals = crate::refusals::DenialClassifier::new(self.catalog);
         sample.edges.retain(|edge, counts| !refusals.is_denied(edge, counts));
         let gates = [RolloutGate::Failed, RolloutGate::Refused, RolloutGate::Slow].into_iter();
         let gates: BTreeSet<RolloutGate> = gates.filter(|gate| !record.ignore.contains(gate)).collect();
-        let comparison = GateComparison {
+        let comparison = RolloutGateInput {
             scope: &self.scope(),
             before,
             now: &sample,

@@ -1,14 +1,14 @@
 //! Tests the conditions that a CA rotation waits for.
 
 use ursa_model::kind::ca_rotation::{CaRotation, CaRotationStep};
-use ursa_questions::survey::{CaSummary, IdentityAuthority, ProxySample, ZoneAuthorities, ZoneReplies};
+use ursa_questions::survey::{CaSummary, IdentityCaStatus, ProxySample, ZoneCaStatus, ZoneReplies};
 use ursa_traffic::picture::MissingZone;
 
 use crate::{ca, relays::RelayByZone};
 
 const ZONES: [&str; 4] = ["a", "b", "c", "d"];
 
-fn next(identity: &str, rotation: &CaRotation, survey: &ZoneReplies<ZoneAuthorities>) -> Result<CaRotation, String> {
+fn next(identity: &str, rotation: &CaRotation, survey: &ZoneReplies<ZoneCaStatus>) -> Result<CaRotation, String> {
     ca::next(identity, rotation, survey, &RelayByZone::new())
 }
 
@@ -21,10 +21,10 @@ fn rotation() -> CaRotation {
 }
 
 /// Returns reports in which each zone has created its new CA and has all new root certificates.
-fn prepared() -> ZoneReplies<ZoneAuthorities> {
-    let zone = |name: &str| ZoneAuthorities {
+fn prepared() -> ZoneReplies<ZoneCaStatus> {
+    let zone = |name: &str| ZoneCaStatus {
         zone: name.to_owned(),
-        identities: vec![IdentityAuthority {
+        identities: vec![IdentityCaStatus {
             identity: "identity".to_owned(),
             ca: Some(CaSummary::default()),
             next: Some(CaSummary {
@@ -32,10 +32,10 @@ fn prepared() -> ZoneReplies<ZoneAuthorities> {
                 rotation: Some("1".to_owned()),
                 ..CaSummary::default()
             }),
-            ..IdentityAuthority::default()
+            ..IdentityCaStatus::default()
         }],
         trusted: ZONES.map(str::to_owned).into(),
-        ..ZoneAuthorities::default()
+        ..ZoneCaStatus::default()
     };
     ZoneReplies {
         zones: ZONES.map(zone).into(),
@@ -67,7 +67,7 @@ fn each_ca_rotation_step_waits_for_its_preconditions() {
 
 #[test]
 fn no_zone_issues_before_every_proxy_has_the_new_root() {
-    type Fault = fn(&mut ZoneReplies<ZoneAuthorities>);
+    type Fault = fn(&mut ZoneReplies<ZoneCaStatus>);
     let offline: Fault = |survey| {
         survey
             .missing

@@ -13,16 +13,16 @@ use ursa_model::{
 };
 use ursa_questions::{
     in_effect::{LaggingProxy, ZonePropagation},
-    question::{self, DiagnosticQuery, QueryError, QueryHandler, ReplyFuture},
+    question::{self, DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReplyFuture},
 };
 use ursa_state::{
-    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
-    observed::ObservedChange,
+    Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    WritePrecondition, observed::ObservedStateChange,
 };
 use ursa_traffic::{
     CallCounts, CalledServicePort, CallingWorkload, Reason, TrafficEdge, TrafficQuery, TrafficWindow,
     counts::AttemptCounts,
-    ledger::{EdgeTraffic, ReportCoverage},
+    ledger::{EdgeTraffic, TrafficReportCoverage},
     picture::MissingZone,
 };
 
@@ -59,7 +59,7 @@ pub(super) const USUAL: Calls = Calls {
 
 pub(super) struct Mesh {
     state: StoreState,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     random: StdRng,
     /// The counts of each second so far.
     seconds: Vec<Vec<(TrafficEdge, CallCounts)>>,
@@ -179,7 +179,7 @@ impl Mesh {
     pub(super) fn new(seed: u64, usual: Calls) -> Self {
         let mut mesh = Self {
             state: StoreState::default(),
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             random: StdRng::seed_from_u64(seed),
             seconds: Vec::new(),
             supervisor: RolloutSupervisor::default(),
@@ -266,7 +266,7 @@ impl Mesh {
         let (status, owner) = (None, None);
         self.observed.apply(
             self.now(),
-            [ObservedChange::Put {
+            [ObservedStateChange::Put {
                 key,
                 labels,
                 spec: spec.into(),
@@ -441,8 +441,8 @@ impl Mesh {
     }
 }
 
-impl QueryHandler for Mesh {
-    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for Mesh {
+    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> DiagnosticReplyFuture {
         unreachable!("rollouts ask no proxy")
     }
 
@@ -454,12 +454,15 @@ impl QueryHandler for Mesh {
             }
             let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
             let is_mute = [&self.offline, &self.older, &self.silent].iter().any(|zones| zones.contains(zone));
-            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(QueryError::Busy))
+            (
+                zone.to_owned(),
+                answer(zone, lagging).filter(|_| !is_mute).ok_or(DiagnosticQueryError::Busy),
+            )
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))
     }
 
-    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
+    fn traffic(&self, query: TrafficQuery) -> question::ZoneTrafficFuture {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end
             .saturating_sub(usize::try_from(query.window).unwrap())
@@ -476,7 +479,7 @@ impl QueryHandler for Mesh {
                 let mut flow = EdgeTraffic {
                     edge: edge.clone(),
                     open: u64::from(end > self.forgotten),
-                    reported: is_exact.then_some(ReportCoverage {
+                    reported: is_exact.then_some(TrafficReportCoverage {
                         seconds: reported.len() as u64,
                         late,
                     }),

@@ -6,14 +6,14 @@ use futures::FutureExt;
 use ursa_model::kind::rollout::RolloutPhase;
 use ursa_questions::{
     survey::ZoneReplies,
-    upgrade::{UpgradeOrder, UpgradeState, ZoneUpgrade},
+    upgrade::{ProxyUpgradeCommand, UpgradeState, ZoneUpgrade},
 };
 use ursa_traffic::picture::MissingZone;
 
 use super::mesh::{Calls, Mesh, USUAL, ZONES, request, timeout};
 use crate::{
     RolloutStep, RolloutSupervisor, start,
-    upgrade::{self, RollbackOrders, UpgradeRollback},
+    upgrade::{self, UpgradeRollback, UpgradeRollbackSender},
 };
 
 const MACHINE: &str = "192.0.2.1";
@@ -29,13 +29,13 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    pub(super) fn answer(&mut self, zone: &str, order: UpgradeOrder, units: Option<&Vec<String>>) -> ZoneUpgrade {
+    pub(super) fn answer(&mut self, zone: &str, order: ProxyUpgradeCommand, units: Option<&Vec<String>>) -> ZoneUpgrade {
         self.asked.extend(units.into_iter().flatten().cloned());
         let mut state = || match (order, &self.refusal) {
-            (UpgradeOrder::Upgrade(_), Some(refusal)) => refusal.clone(),
-            (UpgradeOrder::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => UpgradeState::Busy("switching".to_owned()),
-            (UpgradeOrder::GoBack(_), _) if self.upgraded.remove(zone) => UpgradeState::Busy("going back".to_owned()),
-            (UpgradeOrder::Look, _) if !self.upgraded.contains(zone) => UpgradeState::Outdated("2".to_owned()),
+            (ProxyUpgradeCommand::Upgrade(_), Some(refusal)) => refusal.clone(),
+            (ProxyUpgradeCommand::Upgrade(_), None) if self.upgraded.insert(zone.to_owned()) => UpgradeState::Busy("switching".to_owned()),
+            (ProxyUpgradeCommand::GoBack(_), _) if self.upgraded.remove(zone) => UpgradeState::Busy("going back".to_owned()),
+            (ProxyUpgradeCommand::Look, _) if !self.upgraded.contains(zone) => UpgradeState::Outdated("2".to_owned()),
             _ => UpgradeState::Done,
         };
         ZoneUpgrade {
@@ -78,7 +78,7 @@ fn upgraded(mesh: &Mesh) -> Vec<String> {
 fn go_back(mesh: &mut Mesh) -> String {
     let (rollout, mut seen) = (
         UpgradeRollback::all(&mesh.catalog().durable).next().unwrap(),
-        RollbackOrders::default(),
+        UpgradeRollbackSender::default(),
     );
     let (_, op) = (0..5)
         .find_map(|_| seen.next(&rollout, mesh, mesh.now()).now_or_never().unwrap())

@@ -10,9 +10,9 @@ use ursa_model::{
     kind::rollout::{Rollout, RolloutStatus},
 };
 use ursa_questions::{
-    question::{self, QueryHandler},
+    question::{self, DiagnosticQueryHandler},
     survey::ZoneReplies,
-    upgrade::{UpgradeOrder, UpgradeState, ZoneUpgrade, is_machine},
+    upgrade::{ProxyUpgradeCommand, UpgradeState, ZoneUpgrade, is_machine},
 };
 use ursa_state::{StoreView, WriteOp, WritePrecondition};
 
@@ -54,12 +54,12 @@ impl Orders {
     async fn advance<'a>(
         &mut self,
         mesh: &str,
-        order: UpgradeOrder,
+        order: ProxyUpgradeCommand,
         units: impl Iterator<Item = (&'a str, &'a str)>,
-        zones: &dyn QueryHandler,
+        zones: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) -> bool {
-        let most = if matches!(order, UpgradeOrder::GoBack(_)) {
+        let most = if matches!(order, ProxyUpgradeCommand::GoBack(_)) {
             BACK_AT_ONCE
         } else {
             AT_ONCE
@@ -139,9 +139,14 @@ impl Orders {
     }
 
     /// Upgrades the next units of the current wave, and returns the step that is due. That is [`RolloutStep::Watch`] once all are done.
-    pub(crate) async fn upgrade(&mut self, rollout: &ActiveRollout, zones: &dyn QueryHandler, now: Timestamp) -> Option<RolloutStep> {
+    pub(crate) async fn upgrade(
+        &mut self,
+        rollout: &ActiveRollout,
+        zones: &dyn DiagnosticQueryHandler,
+        now: Timestamp,
+    ) -> Option<RolloutStep> {
         let ActiveRollout { resource, spec, status } = rollout;
-        let order = UpgradeOrder::Upgrade(resource.created.0);
+        let order = ProxyUpgradeCommand::Upgrade(resource.created.0);
         let is_settled = self.advance(resource.mesh(), order, units_in(spec, status.wave), zones, now).await;
         if let Some(first) = self.failures.first() {
             return Some(RolloutStep::RollBack(format!("the new version does not work at {first}")));
@@ -160,7 +165,7 @@ impl Orders {
 }
 
 /// Returns the step that stops the rollout, if a unit of the current wave has lost the new version. The gates have then judged the old one.
-pub(crate) async fn stop_if_undone(rollout: &ActiveRollout, zones: &dyn QueryHandler) -> Option<RolloutStep> {
+pub(crate) async fn stop_if_undone(rollout: &ActiveRollout, zones: &dyn DiagnosticQueryHandler) -> Option<RolloutStep> {
     let mut units: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (zone, unit) in units_in(&rollout.spec, rollout.status.wave) {
         units.entry(zone.to_owned()).or_default().push(unit.to_owned());
@@ -169,7 +174,7 @@ pub(crate) async fn stop_if_undone(rollout: &ActiveRollout, zones: &dyn QueryHan
     if units.is_empty() {
         return None;
     }
-    let (mesh, order) = (rollout.resource.mesh().to_owned(), UpgradeOrder::Look);
+    let (mesh, order) = (rollout.resource.mesh().to_owned(), ProxyUpgradeCommand::Look);
     let survey: ZoneReplies<ZoneUpgrade> = ZoneReplies::ask(zones, question::UpgradeQuery { mesh, order, units }).await;
     survey.zones.iter().find_map(|zone| {
         let (unit, _) = zone.units.iter().find(|(_, state)| matches!(state, UpgradeState::Outdated(_)))?;
@@ -200,21 +205,27 @@ impl UpgradeRollback {
 
 /// Sends the machines of one stopped wave back to their previous version.
 #[derive(Debug, Default)]
-pub struct RollbackOrders(Orders);
+pub struct UpgradeRollbackSender(Orders);
 
-impl RollbackOrders {
+impl UpgradeRollbackSender {
     /// Orders the next machines to go back. Once that is over, returns how it has ended, and the op that stores this.
     pub async fn next(
         &mut self,
         UpgradeRollback(rollout): &UpgradeRollback,
-        zones: &dyn QueryHandler,
+        zones: &dyn DiagnosticQueryHandler,
         now: Timestamp,
     ) -> Option<(String, WriteOp)> {
         let ActiveRollout { resource, spec, status } = rollout;
         let machines = units_in(spec, status.wave).filter(|(_, unit)| is_machine(unit));
         let is_settled = self
             .0
-            .advance(resource.mesh(), UpgradeOrder::GoBack(resource.created.0), machines, zones, now)
+            .advance(
+                resource.mesh(),
+                ProxyUpgradeCommand::GoBack(resource.created.0),
+                machines,
+                zones,
+                now,
+            )
             .await;
         let stuck = if is_settled { None } else { Some(self.0.stuck(now)?) };
         let end = match self.0.failures.first().or(stuck.as_ref()) {

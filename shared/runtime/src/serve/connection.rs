@@ -33,7 +33,7 @@ use super::leftover::{self, RequestInfo};
 use super::{ConnectionInfo, ListenerLimits, PeerTls, ShutdownSignal, TURN};
 use crate::error::ErrorChain;
 use crate::lease::{Deadline, within};
-use crate::tasks::{OnExit, TaskGroup, panic_message};
+use crate::tasks::{TaskExitPolicy, TaskGroup, panic_message};
 
 /// The smallest HTTP/1 read buffer that hyper accepts.
 const MIN_BUFFER: usize = 8 * 1024;
@@ -237,7 +237,7 @@ where
 {
     fn execute(&self, future: F) {
         let kill = self.kill.clone();
-        self.tasks.spawn("http2-stream", OnExit::Contain, |_| async move {
+        self.tasks.spawn("http2-stream", TaskExitPolicy::Contain, |_| async move {
             tokio::select! {
                 biased;
                 () = kill.cancelled() => {}

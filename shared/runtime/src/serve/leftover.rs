@@ -18,7 +18,7 @@ use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 
 use crate::lease::within;
-use crate::tasks::{OnExit, TaskGroup};
+use crate::tasks::{TaskExitPolicy, TaskGroup};
 
 /// Maximum number of bytes that are discarded before the response is sent. This is enough for a rejected request of ordinary size.
 const BEFORE_ANSWER: usize = 1024 * 1024;
@@ -110,7 +110,7 @@ impl Leftover {
             // On HTTP/1.1, hyper closes the connection, because no request can follow an unfinished body.
             return;
         }
-        tasks.spawn("discard-body", OnExit::Contain, move |cancel| async move {
+        tasks.spawn("discard-body", TaskExitPolicy::Contain, move |cancel| async move {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {}

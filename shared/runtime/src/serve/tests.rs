@@ -35,7 +35,7 @@ impl Server {
         let cancel = tasks.cancel_token();
         let (owner, stop) = (tasks.clone(), cancel.clone());
         let config = tls.server_config(&["h2", "http/1.1"]);
-        tasks.spawn("server", OnExit::Ignore, |_| async move {
+        tasks.spawn("server", TaskExitPolicy::Ignore, |_| async move {
             match encrypted {
                 true => https(listener, config, app, limits, owner, stop).await,
                 false => http(listener, app, limits, owner, stop).await,

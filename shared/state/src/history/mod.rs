@@ -69,7 +69,7 @@ impl Default for HistoryLimits {
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HistorySize {
+pub struct RetainedHistorySize {
     pub revisions: u64,
     /// Size of the replaced resource values in the compressed history blocks, before compression. `packed_bytes` is the size after
     /// compression.
@@ -87,7 +87,7 @@ pub(crate) struct History {
     recent_bytes: u64,
     /// The blocks, keyed by their last revision.
     blocks: RedBlackTreeMapSync<Revision, Arc<Block>>,
-    packed: HistorySize,
+    packed: RetainedHistorySize,
     /// The history floor. The changes of this revision and of all earlier revisions have been discarded.
     floor: Revision,
 }
@@ -241,8 +241,8 @@ impl History {
         self.packed.revisions + self.recent.size() as u64
     }
 
-    pub(crate) fn kept(&self) -> HistorySize {
-        HistorySize {
+    pub(crate) fn kept(&self) -> RetainedHistorySize {
+        RetainedHistorySize {
             revisions: self.revisions(),
             ..self.packed
         }

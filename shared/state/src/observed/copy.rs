@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
-use super::{MAX_JOURNAL, MAX_JOURNAL_KEYS, ObservedChange, ObservedView, ObservedWriteAuthority, Zone};
+use super::{MAX_JOURNAL, MAX_JOURNAL_KEYS, ObservedStateChange, ObservedStateView, ObservedWriteAuthority, Zone};
 
 /// A fencing token for the node that writes a zone's observed resources. It grows whenever another node takes over the zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct ReplicaPosition {
 
 /// The control plane node that keeps a zone's observed resources up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicaHolder {
+pub enum ObservedReplicaOwner {
     /// This node serves the zone, or was the last node that served it.
     Here,
     /// Another node serves the zone, and that node is reachable.
@@ -43,8 +43,8 @@ pub enum ReplicaHolder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaMeta {
     pub at: ReplicaPosition,
-    pub holder: ReplicaHolder,
-    /// When the zone's resources were last known to be up to date. Only meaningful with [`ReplicaHolder::Nobody`].
+    pub holder: ObservedReplicaOwner,
+    /// When the zone's resources were last known to be up to date. Only meaningful with [`ObservedReplicaOwner::Nobody`].
     pub as_of: Timestamp,
     /// The sequence number of the write batch in which this node took over the zone. A peer node that has received only earlier batches
     /// needs the zone's full state instead of a delta.
@@ -86,7 +86,7 @@ pub enum MergeOutcome {
     Gap,
 }
 
-impl ObservedView {
+impl ObservedStateView {
     /// Iterates over all zones, each with the metadata of its observed resources.
     pub fn copies(&self) -> impl Iterator<Item = (&str, &ReplicaMeta)> {
         self.copies.iter().map(|(zone, copy)| (zone.as_ref(), copy))
@@ -112,8 +112,12 @@ impl ObservedView {
         Some(ReplicaUpdate::Full {
             zone: zone.clone(),
             at: copy.at,
-            held: copy.holder == ReplicaHolder::Here,
-            as_of: if copy.holder == ReplicaHolder::Nobody { copy.as_of } else { now },
+            held: copy.holder == ObservedReplicaOwner::Here,
+            as_of: if copy.holder == ObservedReplicaOwner::Nobody {
+                copy.as_of
+            } else {
+                now
+            },
             resources: self.of_zone(zone).cloned().collect(),
         })
     }
@@ -176,11 +180,11 @@ pub(super) fn zone_of(owner: Option<&ResourceKey>) -> Option<&str> {
 
 /// Applies a local batch on a node that has peers.
 pub(super) fn write(
-    view: &mut ObservedView,
+    view: &mut ObservedStateView,
     node: u64,
     authority: &dyn ObservedWriteAuthority,
     at: Timestamp,
-    batch: impl IntoIterator<Item = ObservedChange>,
+    batch: impl IntoIterator<Item = ObservedStateChange>,
 ) -> bool {
     let mut rights: BTreeMap<Zone, bool> = BTreeMap::new();
     let mut touched: BTreeMap<Zone, ()> = BTreeMap::new();
@@ -188,7 +192,7 @@ pub(super) fn write(
     let mut changed = false;
     for observation in batch {
         let zone: Option<Zone> = match &observation {
-            ObservedChange::Put { key, owner, .. } => {
+            ObservedStateChange::Put { key, owner, .. } => {
                 let stored = view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref()));
                 let wanted = zone_of(owner.as_ref());
                 if stored.is_some() && stored != wanted {
@@ -196,7 +200,7 @@ pub(super) fn write(
                 }
                 wanted.map(Into::into)
             }
-            ObservedChange::Delete(key) => view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref())).map(Into::into),
+            ObservedStateChange::Delete(key) => view.objects.get(key).and_then(|old| zone_of(old.owner.as_ref())).map(Into::into),
         };
         let Some(zone) = zone else {
             changed |= view.take(at, observation);
@@ -212,11 +216,11 @@ pub(super) fn write(
             continue;
         }
         let (key, did) = match &observation {
-            ObservedChange::Delete(key) => {
+            ObservedStateChange::Delete(key) => {
                 view.remove_member(&zone, key);
                 (key.clone(), true)
             }
-            ObservedChange::Put { key, .. } => {
+            ObservedStateChange::Put { key, .. } => {
                 let key = key.clone();
                 let did = view.take(at, observation);
                 if did {
@@ -246,12 +250,12 @@ pub(super) fn write(
 }
 
 /// Returns whether this node may write the zone's in-memory resources. If the zone has just connected to this node, first records this node
-/// as their writer (`ReplicaHolder::Here`).
-fn hold(view: &mut ObservedView, node: u64, authority: &dyn ObservedWriteAuthority, zone: &Zone) -> bool {
+/// as their writer (`ObservedReplicaOwner::Here`).
+fn hold(view: &mut ObservedStateView, node: u64, authority: &dyn ObservedWriteAuthority, zone: &Zone) -> bool {
     let claimed = authority.claimed(zone);
     let (fence, since) = match (view.copies.get(zone).copied(), claimed) {
-        (Some(copy), None) => return copy.holder == ReplicaHolder::Here,
-        (Some(copy), Some(epoch)) if copy.holder == ReplicaHolder::Here => {
+        (Some(copy), None) => return copy.holder == ObservedReplicaOwner::Here,
+        (Some(copy), Some(epoch)) if copy.holder == ObservedReplicaOwner::Here => {
             if epoch <= copy.at.fence.epoch {
                 return true;
             }
@@ -268,7 +272,7 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn ObservedWriteAuthori
     let version = view.copies.get(zone).map_or(0, |copy| copy.at.version) + 1;
     let copy = ReplicaMeta {
         at: ReplicaPosition { fence, version },
-        holder: ReplicaHolder::Here,
+        holder: ObservedReplicaOwner::Here,
         as_of: Timestamp::default(),
         since,
     };
@@ -278,7 +282,7 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn ObservedWriteAuthori
 
 /// Merges an update from node `from`.
 pub(super) fn merge(
-    view: &mut ObservedView,
+    view: &mut ObservedStateView,
     node: u64,
     authority: &dyn ObservedWriteAuthority,
     from: u64,
@@ -289,7 +293,7 @@ pub(super) fn merge(
             let goes = view
                 .copies
                 .get(&zone)
-                .is_some_and(|copy| copy.holder != ReplicaHolder::Here && copy.at.fence <= up_to);
+                .is_some_and(|copy| copy.holder != ObservedReplicaOwner::Here && copy.at.fence <= up_to);
             if !goes {
                 return MergeOutcome::Known;
             }
@@ -328,10 +332,10 @@ pub(super) fn merge(
                 take(view, &zone, resource);
             }
             let holder = match current {
-                _ if held => ReplicaHolder::Node(from),
+                _ if held => ObservedReplicaOwner::Node(from),
                 // The fencing token is unchanged, so the copy still has the same holder.
                 Some(current) if current.at.fence == at.fence => current.holder,
-                _ => ReplicaHolder::Nobody,
+                _ => ObservedReplicaOwner::Nobody,
             };
             let copy = ReplicaMeta {
                 at,
@@ -373,7 +377,7 @@ pub(super) fn merge(
             }
             let copy = ReplicaMeta {
                 at: to,
-                holder: ReplicaHolder::Node(from),
+                holder: ObservedReplicaOwner::Node(from),
                 as_of: current.as_of,
                 since: 0,
             };
@@ -384,7 +388,7 @@ pub(super) fn merge(
     }
 }
 
-fn take(view: &mut ObservedView, zone: &Zone, resource: &Resource) {
+fn take(view: &mut ObservedStateView, zone: &Zone, resource: &Resource) {
     if zone_of(resource.owner.as_ref()) != Some(zone) {
         return;
     }
@@ -401,7 +405,7 @@ fn take(view: &mut ObservedView, zone: &Zone, resource: &Resource) {
 /// Handles an update that is not newer than the local copy of the zone's resources. An update of the same version can still tell which node
 /// serves the zone, or when the copy was last current.
 fn confirm(
-    view: &mut ObservedView,
+    view: &mut ObservedStateView,
     zone: Zone,
     current: ReplicaMeta,
     at: ReplicaPosition,
@@ -410,8 +414,8 @@ fn confirm(
 ) -> MergeOutcome {
     let mut copy = current;
     match by {
-        _ if at != current.at || current.holder == ReplicaHolder::Here => {}
-        Some(by) => copy.holder = ReplicaHolder::Node(by),
+        _ if at != current.at || current.holder == ObservedReplicaOwner::Here => {}
+        Some(by) => copy.holder = ObservedReplicaOwner::Node(by),
         None => copy.as_of = copy.as_of.max(as_of),
     }
     if copy == current {
@@ -426,14 +430,14 @@ fn confirm(
 /// position above `at`, and returns `true`. The other copy only looks newer, because the other node has not heard of this node's takeover
 /// yet, or has a clock that is ahead.
 fn keep_mine(
-    view: &mut ObservedView,
+    view: &mut ObservedStateView,
     node: u64,
     authority: &dyn ObservedWriteAuthority,
     zone: &Zone,
     current: ReplicaMeta,
     at: ReplicaPosition,
 ) -> bool {
-    if current.holder != ReplicaHolder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
+    if current.holder != ObservedReplicaOwner::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;
     }
     let fence = FencingToken {
@@ -453,12 +457,15 @@ fn keep_mine(
     true
 }
 
-pub(super) fn lost(view: &mut ObservedView, node: u64, as_of: Timestamp) -> bool {
-    let held = view.copies.iter().filter(|(_, copy)| copy.holder == ReplicaHolder::Node(node));
+pub(super) fn lost(view: &mut ObservedStateView, node: u64, as_of: Timestamp) -> bool {
+    let held = view
+        .copies
+        .iter()
+        .filter(|(_, copy)| copy.holder == ObservedReplicaOwner::Node(node));
     let zones: Vec<(Zone, ReplicaMeta)> = held.map(|(zone, copy)| (zone.clone(), *copy)).collect();
     for (zone, copy) in &zones {
         let copy = ReplicaMeta {
-            holder: ReplicaHolder::Nobody,
+            holder: ObservedReplicaOwner::Nobody,
             as_of: copy.as_of.max(as_of),
             ..*copy
         };
@@ -468,7 +475,7 @@ pub(super) fn lost(view: &mut ObservedView, node: u64, as_of: Timestamp) -> bool
     !zones.is_empty()
 }
 
-pub(super) fn forget(view: &mut ObservedView, gone: impl Fn(&str) -> bool) -> bool {
+pub(super) fn forget(view: &mut ObservedStateView, gone: impl Fn(&str) -> bool) -> bool {
     let zones: Vec<Zone> = view.copies.keys().filter(|zone| gone(zone)).cloned().collect();
     for zone in &zones {
         view.remove_all(zone);

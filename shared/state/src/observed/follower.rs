@@ -8,7 +8,7 @@ use std::{
 
 use ursa_model::{ResourceKey, Timestamp};
 
-use super::{ObservedView, ReplicaHolder, ReplicaPosition, ReplicaUpdate, Zone};
+use super::{ObservedReplicaOwner, ObservedStateView, ReplicaPosition, ReplicaUpdate, Zone};
 
 /// The sender's state of one stream to another node. Create a new `ReplicationCursor` for each stream.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl ReplicationCursor {
     /// Returns the updates that bring the peer node up to date with `view`. The first call includes the resources of all zones, except the
     /// zones that the peer serves itself. Later calls also skip zones that a third node serves, because that node sends the updates for
     /// them.
-    pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<ReplicaUpdate> {
+    pub fn updates(&mut self, view: &ObservedStateView, now: Timestamp) -> Vec<ReplicaUpdate> {
         let mut updates = Vec::new();
         let last = self.sequence.replace(view.sequence);
         let gone: Vec<Zone> = self.sent.keys().filter(|zone| !view.copies.contains_key(*zone)).cloned().collect();
@@ -45,14 +45,14 @@ impl ReplicationCursor {
         for (zone, copy) in view.copies.iter() {
             let sent = self.sent.get(zone).copied();
             let send = match copy.holder {
-                ReplicaHolder::Node(node) => node != self.node && last.is_none(),
-                ReplicaHolder::Here | ReplicaHolder::Nobody => true,
+                ObservedReplicaOwner::Node(node) => node != self.node && last.is_none(),
+                ObservedReplicaOwner::Here | ObservedReplicaOwner::Nobody => true,
             };
             if !send || sent == Some(copy.at) {
                 continue;
             }
             let delta = match (sent, last, &changed) {
-                (Some(sent), Some(last), Some(Some(changed))) if copy.holder == ReplicaHolder::Here && last >= copy.since => {
+                (Some(sent), Some(last), Some(Some(changed))) if copy.holder == ObservedReplicaOwner::Here && last >= copy.since => {
                     let keys = changed.get(zone);
                     Some(view.delta(zone, sent, copy.at, keys.into_iter().flatten()))
                 }
@@ -65,7 +65,7 @@ impl ReplicationCursor {
     }
 }
 
-impl ObservedView {
+impl ObservedStateView {
     /// For each zone that this node serves, the keys that changed after the batch numbered `last`. Returns `None` if the journal does not
     /// reach back that far.
     fn changed_after(&self, last: u64) -> Option<BTreeMap<&Zone, BTreeSet<&ResourceKey>>> {

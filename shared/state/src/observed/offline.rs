@@ -6,7 +6,7 @@ use std::{mem, sync::Arc};
 use serde_json::Value;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
-use super::{ObservedView, ReplicaHolder, ReplicaMeta, Zone, subscriptions};
+use super::{ObservedReplicaOwner, ObservedStateView, ReplicaMeta, Zone, subscriptions};
 
 /// Label on the resources of an offline zone. Its value is the time of the last observation, in the basic format of ISO 8601 (`20260131T120000Z`),
 /// which is valid in a label.
@@ -16,8 +16,8 @@ pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 /// no open stream to a running node. The result is cached per zone, and rebuilt only if the zone's [`ReplicaMeta`] (its version metadata) has
 /// changed.
 #[derive(Debug, Default)]
-pub struct ReaderViews {
-    view: ObservedView,
+pub struct OfflineAwareViewBuilder {
+    view: ObservedStateView,
     /// The cached result for each zone, sorted by zone name.
     zones: Vec<ShownZone>,
 }
@@ -30,10 +30,10 @@ struct ShownZone {
     replaced: Vec<(Arc<Resource>, Arc<Resource>)>,
 }
 
-impl ReaderViews {
+impl OfflineAwareViewBuilder {
     /// Returns `newest` with disconnected zones marked as offline. If an earlier call has already processed a newer view, returns that
     /// call's result instead.
-    pub fn of(&mut self, newest: &ObservedView) -> ObservedView {
+    pub fn of(&mut self, newest: &ObservedStateView) -> ObservedStateView {
         if self.view.sequence >= newest.sequence {
             return self.view.clone();
         }
@@ -56,7 +56,7 @@ impl ReaderViews {
     }
 }
 
-impl ObservedView {
+impl ObservedStateView {
     fn shown_zone(&self, zone: &Zone, copy: &ReplicaMeta) -> ShownZone {
         let replace = |since| {
             self.of_zone(zone)
@@ -82,12 +82,12 @@ impl ObservedView {
                 .max()
         };
         match copy.holder {
-            ReplicaHolder::Here | ReplicaHolder::Node(_) if open => None,
+            ObservedReplicaOwner::Here | ObservedReplicaOwner::Node(_) if open => None,
             // `closed()` returns `None` for a zone that is still connecting for the first time. Such a zone is not marked as offline,
             // because it has no data that could be outdated.
-            ReplicaHolder::Here | ReplicaHolder::Node(_) => closed(),
-            ReplicaHolder::Nobody if open => Some(copy.as_of),
-            ReplicaHolder::Nobody => Some(closed().unwrap_or(copy.as_of)),
+            ObservedReplicaOwner::Here | ObservedReplicaOwner::Node(_) => closed(),
+            ObservedReplicaOwner::Nobody if open => Some(copy.as_of),
+            ObservedReplicaOwner::Nobody => Some(closed().unwrap_or(copy.as_of)),
         }
     }
 }

@@ -30,8 +30,8 @@ fn zone_key(zone: &str) -> ResourceKey {
     ResourceKey::new(Kind::Zone, "", zone).unwrap()
 }
 
-fn put(zone: &str, name: &str, value: u32) -> ObservedChange {
-    ObservedChange::Put {
+fn put(zone: &str, name: &str, value: u32) -> ObservedStateChange {
+    ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap(),
         labels: Labels::new(),
         spec: json!({ "value": value }).into(),
@@ -40,8 +40,8 @@ fn put(zone: &str, name: &str, value: u32) -> ObservedChange {
     }
 }
 
-fn insight(zone: &str, spec: serde_json::Value) -> ObservedChange {
-    ObservedChange::Put {
+fn insight(zone: &str, spec: serde_json::Value) -> ObservedStateChange {
+    ObservedStateChange::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Labels::new(),
         spec: spec.into(),
@@ -50,24 +50,24 @@ fn insight(zone: &str, spec: serde_json::Value) -> ObservedChange {
     }
 }
 
-fn delete(zone: &str, name: &str) -> ObservedChange {
-    ObservedChange::Delete(ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap())
+fn delete(zone: &str, name: &str) -> ObservedStateChange {
+    ObservedStateChange::Delete(ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap())
 }
 
-fn node(id: u64) -> (ObservedTier, Claims) {
+fn node(id: u64) -> (ObservedStateStore, Claims) {
     let claims = Claims::default();
-    (ObservedTier::of_node(id, Arc::new(claims.clone())), claims)
+    (ObservedStateStore::of_node(id, Arc::new(claims.clone())), claims)
 }
 
 /// The content that must be equal on all nodes.
 type Content = BTreeMap<ResourceKey, (serde_json::Value, Timestamp, Timestamp, u64)>;
 
-fn content(view: &ObservedView, zone: &str) -> Content {
+fn content(view: &ObservedStateView, zone: &str) -> Content {
     let entry = |r: &Arc<Resource>| (r.key.clone(), (r.spec.to_value(), r.created, r.modified, r.version));
     view.of_zone(zone).map(entry).collect()
 }
 
-fn replicate(from: (u64, &ObservedTier), to: &ObservedTier, follower: &mut ReplicationCursor) -> Vec<MergeOutcome> {
+fn replicate(from: (u64, &ObservedStateStore), to: &ObservedStateStore, follower: &mut ReplicationCursor) -> Vec<MergeOutcome> {
     let updates = follower.updates(&from.1.view(), Timestamp(9));
     updates.into_iter().map(|update| to.merge(from.0, update)).collect()
 }
@@ -79,7 +79,7 @@ fn holder_sends_a_full_copy_and_then_deltas() {
     one.apply(Timestamp(1), [put("east", "a", 1), put("east", "b", 1)]);
     let mut follower = ReplicationCursor::new(2);
     assert_eq!(replicate((1, &one), &two, &mut follower), [MergeOutcome::Taken]);
-    assert_eq!(two.view().copy_of("east").unwrap().holder, ReplicaHolder::Node(1));
+    assert_eq!(two.view().copy_of("east").unwrap().holder, ObservedReplicaOwner::Node(1));
 
     one.apply(Timestamp(2), [put("east", "a", 2), put("east", "c", 1)]);
     one.apply(Timestamp(3), [delete("east", "b")]);
@@ -114,7 +114,7 @@ fn newer_stream_wins_and_late_writes_of_the_older_are_dropped() {
     assert_eq!(content(&two.view(), "east").values().next().unwrap().0, json!({ "value": 2 }));
     replicate((2, &two), &one, &mut to_one);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
-    assert_eq!(one.view().copy_of("east").unwrap().holder, ReplicaHolder::Node(2));
+    assert_eq!(one.view().copy_of("east").unwrap().holder, ObservedReplicaOwner::Node(2));
     // Now node 1 knows of the takeover.
     one.apply(Timestamp(4), [put("east", "a", 100), delete("east", "a")]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
@@ -130,7 +130,7 @@ fn takeover_by_a_node_with_a_slow_clock_loses_no_updates() {
     two.lost(1, Timestamp(7));
     second.claim("east", 3);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
-    assert_eq!(two.view().copy_of("east").unwrap().holder, ReplicaHolder::Here);
+    assert_eq!(two.view().copy_of("east").unwrap().holder, ObservedReplicaOwner::Here);
     // Node 1 restarts with its old data.
     let (back, _) = node(1);
     back.merge(1, one.view().full("east", Timestamp(8)).unwrap());
@@ -230,7 +230,7 @@ fn delta_from_another_stream_is_a_gap() {
 #[test]
 fn resources_without_a_zone_are_not_replicated() {
     let ((one, _), (two, _)) = (node(1), node(2));
-    let mine = ObservedChange::Put {
+    let mine = ObservedStateChange::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "mine").unwrap(),
         labels: Labels::new(),
         spec: json!({}).into(),
@@ -247,7 +247,7 @@ fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
     let ((one, claims), (two, _)) = (node(1), node(2));
     claims.claim("east", 5);
     let open = json!({ "subscriptions": [{ "id": "1", "connectTime": "2026-01-31T12:00:00Z" }] });
-    let proxy = ObservedChange::Put {
+    let proxy = ObservedStateChange::Put {
         key: ResourceKey::new(Kind::DataplaneInsight, "default", "a").unwrap(),
         labels: Labels::new(),
         spec: open.clone().into(),
@@ -256,7 +256,7 @@ fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
     };
     one.apply(Timestamp(1), [insight("east", open), proxy, put("east", "a", 1)]);
     replicate((1, &one), &two, &mut ReplicationCursor::new(2));
-    let ends = |view: &ObservedView| {
+    let ends = |view: &ObservedStateView| {
         let of = |kind| {
             view.list(kind)
                 .next()
@@ -267,7 +267,7 @@ fn zone_held_by_no_node_is_shown_offline_with_its_proxies() {
         };
         [of(Kind::ZoneInsight), of(Kind::DataplaneInsight)]
     };
-    let (mut shown_at_one, mut shown_at_two) = (ReaderViews::default(), ReaderViews::default());
+    let (mut shown_at_one, mut shown_at_two) = (OfflineAwareViewBuilder::default(), OfflineAwareViewBuilder::default());
     assert_eq!(ends(&shown_at_two.of(&two.view())), [None, None]);
     let heard = Timestamp::parse_rfc3339("2026-01-31T12:34:56Z").unwrap();
     two.lost(1, heard);
@@ -336,7 +336,7 @@ struct Link {
 }
 
 struct World {
-    nodes: Vec<(ObservedTier, Claims)>,
+    nodes: Vec<(ObservedStateStore, Claims)>,
     links: BTreeMap<(usize, usize), Link>,
     checkpoints: Vec<Vec<ReplicaUpdate>>,
     /// For each zone, the index of the node that the zone connected to last.
@@ -486,7 +486,7 @@ proptest! {
             wanted.insert(zone, content(&world.nodes[n].0.view(), zone));
         }
         world.heal();
-        let views: Vec<ObservedView> = world.nodes.iter().map(|(observed, _)| observed.view()).collect();
+        let views: Vec<ObservedStateView> = world.nodes.iter().map(|(observed, _)| observed.view()).collect();
         for zone in ZONES {
             let first = content(&views[0], zone);
             for view in &views[1..] {
@@ -508,7 +508,7 @@ proptest! {
 proptest! {
     #[test]
     fn changes_of_a_kind_transform_one_view_into_the_next(first in prop::collection::vec((0..8_u8, 0..3_u32), 0..10), then in prop::collection::vec((0..8_u8, 0..3_u32), 0..10)) {
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         let play = |script: Vec<(u8, u32)>| {
             let steps = script.into_iter().map(|(name, value)| match value {
                 0 => delete("east", &name.to_string()),
@@ -517,7 +517,7 @@ proptest! {
             observed.apply(Timestamp(1), steps.chain([insight("east", json!({}))]));
             observed.view()
         };
-        let content = |view: &ObservedView| -> BTreeMap<ResourceKey, Arc<Resource>> {
+        let content = |view: &ObservedStateView| -> BTreeMap<ResourceKey, Arc<Resource>> {
             view.list(Kind::Dataplane).map(|resource| (resource.key.clone(), resource.clone())).collect()
         };
         let (older, newer) = (play(first), play(then));
@@ -540,7 +540,7 @@ fn change_in_one_zone_does_not_recompute_the_others() {
         claims.claim(zone, 1);
         one.apply(Timestamp(1), [insight(zone, stream(end)), put(zone, "web", 1)]);
     }
-    let mut shown = ReaderViews::default();
+    let mut shown = OfflineAwareViewBuilder::default();
     let mut proxies = || -> Vec<Arc<Resource>> { shown.of(&one.view()).list(Kind::Dataplane).cloned().collect() };
     let offline = |all: &[Arc<Resource>]| -> Vec<bool> { all.iter().map(|proxy| proxy.label(OBSERVED_AS_OF).is_some()).collect() };
     let before = proxies();
@@ -560,7 +560,7 @@ fn change_in_one_zone_does_not_recompute_the_others() {
 fn reader_gets_only_the_changed_keys_or_learns_that_they_are_unknown() {
     let claims = Claims::default();
     claims.claim("east", 1);
-    for observed in [ObservedTier::default(), ObservedTier::of_node(1, Arc::new(claims))] {
+    for observed in [ObservedStateStore::default(), ObservedStateStore::of_node(1, Arc::new(claims))] {
         let empty = observed.view();
         observed.apply(Timestamp(1), (0..MAX_RECENT).map(|number| put("east", &number.to_string(), 0)));
         let full = observed.view();
@@ -568,7 +568,7 @@ fn reader_gets_only_the_changed_keys_or_learns_that_they_are_unknown() {
         let gone = ResourceKey::new(Kind::Dataplane, "default", "east-3").unwrap();
         observed.apply(
             Timestamp(2),
-            [put("east", "1", 0), put("east", "2", 7), ObservedChange::Delete(gone)],
+            [put("east", "1", 0), put("east", "2", 7), ObservedStateChange::Delete(gone)],
         );
         let now = observed.view();
         assert_eq!(

@@ -19,7 +19,7 @@ use ursa_model::{Resource, ResourceKey, Timestamp};
 
 use crate::{
     change::{GlobalRevision, ResourceChange, Revision},
-    history::{History, HistorySize, Run},
+    history::{History, RetainedHistorySize, Run},
     view::StoreView,
 };
 use walk::{Flow, VisitedRevision, visit};
@@ -97,7 +97,7 @@ impl HistoryReader<'_> {
     }
 
     /// Returns the size of the retained history.
-    pub fn kept(&self) -> HistorySize {
+    pub fn kept(&self) -> RetainedHistorySize {
         self.0.history.kept()
     }
 

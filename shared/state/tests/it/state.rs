@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use serde_json::json;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_state::{
-    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, OpError, OpResult, PutOp, RequestId, StoreCommand, StoreState,
-    StoreView, WriteOp, WritePrecondition,
+    ApplyOutcome, Changeset, ChangesetMode, GlobalRevision, HistoryId, PutOp, RequestId, StoreCommand, StoreState, StoreView, WriteOp,
+    WriteOpError, WriteOpResult, WritePrecondition,
 };
 
 fn key(kind: Kind, mesh: &str, name: &str) -> ResourceKey {
@@ -61,7 +61,7 @@ fn failing_op_rejects_an_atomic_changeset_but_only_itself_otherwise() {
     let service = key(Kind::MeshService, "default", "a");
     let ops = || vec![mesh("default"), put(service.clone(), 1, WritePrecondition::Version(3))];
     let rejected = node.atomic(ops());
-    assert_eq!(rejected.rejected, Some((1, OpError::Missing(service.clone()))));
+    assert_eq!(rejected.rejected, Some((1, WriteOpError::Missing(service.clone()))));
     assert_eq!((node.state.view().len(), rejected.revision), (0, 0));
 
     let set = Changeset {
@@ -69,7 +69,10 @@ fn failing_op_rejects_an_atomic_changeset_but_only_itself_otherwise() {
         ..Changeset::atomic(RequestId(1), Timestamp(1), ops())
     };
     let each = node.run(StoreCommand::Change(set));
-    assert_eq!(each.results, [OpResult::Created, OpResult::Refused(OpError::Missing(service))]);
+    assert_eq!(
+        each.results,
+        [WriteOpResult::Created, WriteOpResult::Refused(WriteOpError::Missing(service))]
+    );
     assert_eq!((node.state.view().len(), each.revision), (1, node.index));
 }
 
@@ -102,7 +105,7 @@ fn deleting_an_owner_cascades_to_its_dependents() {
     ]);
     node.atomic(vec![put(key(Kind::Dataplane, "n", "other"), 1, WritePrecondition::Any)]);
     let gone = node.atomic(vec![WriteOp::delete(key(Kind::Mesh, "", "m"))]);
-    assert_eq!(gone.results, [OpResult::Deleted(3)]);
+    assert_eq!(gone.results, [WriteOpResult::Deleted(3)]);
     let left: Vec<String> = node.state.view().iter().map(|r| r.key.to_string()).collect();
     assert_eq!(left, ["Mesh/n", "Dataplane/n/other"]);
     assert_eq!(
@@ -133,7 +136,7 @@ fn bare(key: ResourceKey) -> PutOp {
 fn put_with_a_missing_owner_is_rejected() {
     let mut node = Node::new();
     let orphan = node.atomic(vec![put(key(Kind::Secret, "none", "s"), 1, WritePrecondition::Any)]);
-    assert!(matches!(orphan.rejected, Some((0, OpError::OwnerMissing(_)))));
+    assert!(matches!(orphan.rejected, Some((0, WriteOpError::OwnerMissing(_)))));
 }
 
 #[test]
@@ -151,7 +154,7 @@ fn update_increments_the_version_and_keeps_an_omitted_status() {
         (2, Some(json!({"s": 1})), true)
     );
     let conflict = node.atomic(vec![put(k.clone(), 3, WritePrecondition::Version(1))]);
-    assert_eq!(conflict.rejected, Some((0, OpError::Conflict { key: k, have: 2, want: 1 })));
+    assert_eq!(conflict.rejected, Some((0, WriteOpError::Conflict { key: k, have: 2, want: 1 })));
 }
 
 #[test]
@@ -159,7 +162,7 @@ fn identical_write_creates_no_revision() {
     let mut node = Node::new();
     let first = node.atomic(vec![mesh("m")]);
     let again = node.atomic(vec![mesh("m")]);
-    assert_eq!((again.results, again.revision), (vec![OpResult::Unchanged], first.revision));
+    assert_eq!((again.results, again.revision), (vec![WriteOpResult::Unchanged], first.revision));
 }
 
 #[test]

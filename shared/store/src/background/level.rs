@@ -12,7 +12,7 @@ use crate::Error;
 use crate::level;
 use crate::net::admission::say_hello;
 use crate::net::call::CallError;
-use crate::net::{PeerRefusal, RaftPeers};
+use crate::net::{PeerCallRejection, RaftPeers};
 use crate::raft::members;
 use crate::store::{Inner, Store};
 
@@ -49,7 +49,10 @@ impl RaftPeers {
     pub fn ask_levels(&self) -> BoxFuture<'_, ()> {
         let ask = move |node: u64| async move {
             // A member refuses the first call of a node that has restarted.
-            if matches!(say_hello(self, node).await, Err(CallError::Refused(PeerRefusal::Introduce { .. }))) {
+            if matches!(
+                say_hello(self, node).await,
+                Err(CallError::Refused(PeerCallRejection::Introduce { .. }))
+            ) {
                 let _ = say_hello(self, node).await;
             }
         };

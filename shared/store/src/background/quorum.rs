@@ -18,7 +18,7 @@ use crate::defects::{self, InjectedDefect};
 use crate::log;
 use crate::net::call::Method;
 use crate::net::wire::{self, Transfer};
-use crate::net::{ConnectionClass, RaftPeers, admission};
+use crate::net::{PeerConnectionClass, RaftPeers, admission};
 use crate::raft::RaftTimings;
 use crate::store::{Inner, Store};
 
@@ -195,7 +195,7 @@ fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
 fn send_transfer(peers: RaftPeers, node: u64, message: bytes::Bytes, wait: Duration) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         let told = peers
-            .call(node, ConnectionClass::Control, Method::TransferLeader, message, wait)
+            .call(node, PeerConnectionClass::Control, Method::TransferLeader, message, wait)
             .await;
         tracing::debug!(peer = node, ?told, "asked to elect another leader");
         false

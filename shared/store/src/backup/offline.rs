@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ursa_runtime::error::ErrorChain;
-use ursa_state::{RecoveryOrigin, StoreState};
+use ursa_state::{NewHistoryParams, StoreState};
 
-use crate::codec::{MemberAddress, RaftMembers, StoredMembers};
+use crate::codec::{MemberAddress, RaftMembers, StoredRaftMembers};
 use crate::disk::{self, FileSystem};
-use crate::error::OpenError;
+use crate::error::StoreOpenError;
 use crate::folder::DataFolder;
 use crate::level;
 use crate::log::{EntryId, PersistedVote, WriteAheadLog};
@@ -33,10 +33,10 @@ pub(super) struct SoleMember {
 }
 
 impl SoleMember {
-    fn members(&self, since: EntryId) -> StoredMembers {
+    fn members(&self, since: EntryId) -> StoredRaftMembers {
         let nodes = BTreeMap::from([(self.node_id, MemberAddress::at(&self.address))]);
         let voters = vec![BTreeSet::from([self.node_id])];
-        StoredMembers {
+        StoredRaftMembers {
             since: Some(since),
             members: RaftMembers { voters, nodes },
         }
@@ -50,14 +50,14 @@ pub(super) async fn start_new_history(
     (snapshots, log): (&Arc<SnapshotFolder>, &WriteAheadLog<Entry>),
     state: &StoreState,
     (member, term): (SoleMember, u64),
-    anew: RecoveryOrigin,
-) -> Result<StoreState, OpenError> {
+    anew: NewHistoryParams,
+) -> Result<StoreState, StoreOpenError> {
     let known = log.state();
     let last = known.last.map_or(0, |last| last.index).max(state.applied_index());
     let terms = [known.vote.map(|vote| vote.term), known.last.map(|last| last.term)];
     let newest = terms.into_iter().flatten().max().unwrap_or_default().max(term);
     let (Some(term), Some(index)) = (newest.checked_add(1), last.checked_add(2)) else {
-        return Err(OpenError::Start(format!("nothing can follow entry {last} of term {newest}")));
+        return Err(StoreOpenError::Start(format!("nothing can follow entry {last} of term {newest}")));
     };
     let first = EntryId { term, index: index - 1 };
     let second = EntryId { term, index };
@@ -68,7 +68,7 @@ pub(super) async fn start_new_history(
         committed: false,
     };
     log.save_vote(vote).await?;
-    let anew = RecoveryOrigin {
+    let anew = NewHistoryParams {
         index: first.index,
         ..anew
     };
@@ -87,7 +87,7 @@ pub(super) async fn start_new_history(
     .await?;
     match written.await {
         Ok(result) => result.map_err(crate::log::Error::from)?,
-        Err(_) => return Err(OpenError::Start("the log's writer has ended".to_owned())),
+        Err(_) => return Err(StoreOpenError::Start("the log's writer has ended".to_owned())),
     }
     let mut newest = state.clone();
     newest.skip(second.index);
@@ -99,14 +99,14 @@ pub(super) async fn start_new_history(
 ///
 /// # Errors
 /// Fails if this program does not support the level, or on a disk error.
-pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &StoreState) -> Result<(), OpenError> {
+pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &StoreState) -> Result<(), StoreOpenError> {
     let (level, known) = (level::of(state.feature_level()), config.levels());
     let dir = config.data_dir.clone();
     if level > known.max {
         return Err(level::Error::Unknown { dir, level, known }.into());
     }
     let noted = stored.machine.note_level(state.feature_level()).await;
-    noted.map_err(|source| OpenError::Io {
+    noted.map_err(|source| StoreOpenError::Io {
         action: "note the feature level in",
         path: dir,
         source,
@@ -119,7 +119,7 @@ async fn save(
     member: &SoleMember,
     last: EntryId,
     state: &StoreState,
-) -> Result<(), OpenError> {
+) -> Result<(), StoreOpenError> {
     let meta = SnapshotHeader {
         last: Some(last),
         members: member.members(last),
@@ -131,8 +131,8 @@ async fn save(
     let saved = disk::run(&**disk, move || Ok(snapshots.save(&meta, &state))).await;
     match saved {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => failed = Some(OpenError::Snapshot(error)),
-        Err(error) => failed = Some(OpenError::Start(ErrorChain(&error).to_string())),
+        Ok(Err(error)) => failed = Some(StoreOpenError::Snapshot(error)),
+        Err(error) => failed = Some(StoreOpenError::Start(ErrorChain(&error).to_string())),
     }
     failed.map_or(Ok(()), Err)
 }
@@ -140,7 +140,7 @@ async fn save(
 /// Completes a restore or recovery that was interrupted. Such an interruption is detected when the newest snapshot has a `HistoryOrigin`,
 /// and its history id differs from the data folder's. The folder then gets a new id, and its list of the other members is deleted. Blocks
 /// on the disk.
-pub(crate) fn settle(disk: &dyn FileSystem, folder: &mut DataFolder, state: Option<&StoreState>) -> Result<(), OpenError> {
+pub(crate) fn settle(disk: &dyn FileSystem, folder: &mut DataFolder, state: Option<&StoreState>) -> Result<(), StoreOpenError> {
     let Some(state) = state else { return Ok(()) };
     let other = folder.history().is_some_and(|known| known != state.history_id());
     if !other || state.view().origin().is_none() {
@@ -148,7 +148,7 @@ pub(crate) fn settle(disk: &dyn FileSystem, folder: &mut DataFolder, state: Opti
     }
     tracing::info!(history = %state.history_id(), "the data folder now belongs to another history");
     let met = folder.part("peers.json");
-    let io = |action, path| move |source| OpenError::Io { action, path, source };
+    let io = |action, path| move |source| StoreOpenError::Io { action, path, source };
     match disk.remove(&met) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(io("remove", met)(error)),
         _ => {}

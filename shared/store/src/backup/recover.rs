@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ursa_model::Timestamp;
 use ursa_runtime::lease;
-use ursa_runtime::lock::{self, DataLock};
-use ursa_state::{HistoryId, HistoryOrigin, OriginKind, REVISION_GAP, RecoveryOrigin, StoreState};
+use ursa_runtime::lock::{self, DataFolderLock};
+use ursa_state::{HistoryId, HistoryOrigin, HistoryOriginKind, NewHistoryParams, REVISION_GAP, StoreState};
 use uuid::Uuid;
 
 use super::disk::Overlay;
@@ -23,8 +23,8 @@ use super::offline::{SoleMember, start_new_history};
 use super::restore::{of_the_group, own_address};
 use crate::codec::{EntryPayload, RaftMembers};
 use crate::disk::{self, FileSystem};
-use crate::error::OpenError;
-use crate::log::{EntryId, LogItem};
+use crate::error::StoreOpenError;
+use crate::log::{EntryId, WalEntry};
 use crate::net::tls::Identity;
 use crate::raft::payload;
 use crate::store::{Opening, StoreConfig, Stored, open_stored};
@@ -90,7 +90,7 @@ pub enum RecoverError {
     #[error("the list of members cannot be used: {reason}; correct it and try again, nothing was changed")]
     Members { reason: String },
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Open(#[from] StoreOpenError),
 }
 
 /// The node to which the folder belongs.
@@ -121,7 +121,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(DataFolderRepor
     let mut next = covered.map_or(0, |covered| covered.index + 1);
     let end = known.last.map_or(0, |last| last.index + 1);
     while next < end {
-        let entries = log.read(next..end, CHUNK_BYTES).await.map_err(OpenError::from)?;
+        let entries = log.read(next..end, CHUNK_BYTES).await.map_err(StoreOpenError::from)?;
         let Some(newest) = entries.last().map(|entry| entry.id().index) else {
             break;
         };
@@ -187,10 +187,10 @@ pub fn survey<'a>(
             node_of(&**disk, &config.data_dir)?;
         }
         let log = config.data_dir.join("log");
-        let _lock = match disk.real_path(&log).map(|log| DataLock::acquire(&log)).transpose() {
+        let _lock = match disk.real_path(&log).map(|log| DataFolderLock::acquire(&log)).transpose() {
             // A read-only file system cannot be locked, and no process can write to it.
             Err(lock::Error::Io { source, .. }) if source.kind() == ErrorKind::ReadOnlyFilesystem => None,
-            lock => lock.map_err(|error| OpenError::Folder(error.into()))?,
+            lock => lock.map_err(|error| StoreOpenError::Folder(error.into()))?,
         };
         let unchanged: Arc<dyn FileSystem> = Arc::new(Overlay::new(disk.clone()));
         let stored = opened(&config, &unchanged).await?;
@@ -214,13 +214,13 @@ pub fn peek<'a>(config: &'a StoreConfig, disk: &'a Arc<dyn FileSystem>) -> BoxFu
     })
 }
 
-async fn opened(config: &StoreConfig, disk: &Arc<dyn FileSystem>) -> Result<Stored, OpenError> {
+async fn opened(config: &StoreConfig, disk: &Arc<dyn FileSystem>) -> Result<Stored, StoreOpenError> {
     let (at, on) = (config.clone(), disk.clone());
     let dir = config.data_dir.clone();
     let opened = disk::run(&**disk, move || {
         Ok(super::is_finished(&*on, &at.data_dir).and_then(|()| open_stored(&at, &on, Opening::Alone)))
     });
-    opened.await.map_err(|source| OpenError::Io {
+    opened.await.map_err(|source| StoreOpenError::Io {
         action: "read",
         path: dir,
         source,
@@ -260,8 +260,8 @@ pub fn recover<'a>(
             node_id: config.node_id,
             address,
         };
-        let anew = RecoveryOrigin {
-            by: OriginKind::Recover,
+        let anew = NewHistoryParams {
+            by: HistoryOriginKind::Recover,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
             gap: REVISION_GAP,
@@ -270,9 +270,9 @@ pub fn recover<'a>(
         };
         let state = start_new_history(disk, (&stored.snapshots, &stored.log), &state, (member, survey.term), anew).await?;
         super::settle(&**disk, &mut stored.folder, Some(&state))?;
-        stored.log.close().await.map_err(OpenError::from)?;
+        stored.log.close().await.map_err(StoreOpenError::from)?;
         let origin = state.view().origin().cloned();
-        let origin = origin.ok_or_else(|| OpenError::Start("a history without an origin".to_owned()))?;
+        let origin = origin.ok_or_else(|| StoreOpenError::Start("a history without an origin".to_owned()))?;
         Ok((state.history_id(), origin))
     })
 }
@@ -282,7 +282,10 @@ pub fn recover<'a>(
 ///
 /// # Errors
 /// This node's certificate cannot be used.
-pub fn answering<'a>(config: &'a StoreConfig, surveys: &'a [DataFolderReport]) -> BoxFuture<'a, Result<Option<BTreeSet<u64>>, OpenError>> {
+pub fn answering<'a>(
+    config: &'a StoreConfig,
+    surveys: &'a [DataFolderReport],
+) -> BoxFuture<'a, Result<Option<BTreeSet<u64>>, StoreOpenError>> {
     Box::pin(async move {
         let Some(cluster) = &config.cluster else {
             let mut voters = surveys.iter().flat_map(|survey| &survey.voters);

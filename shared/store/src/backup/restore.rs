@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_state::{HistoryId, HistoryOrigin, OriginKind, REVISION_GAP, RecoveryOrigin, StoreState, records::RecordKind};
+use ursa_state::{HistoryId, HistoryOrigin, HistoryOriginKind, NewHistoryParams, REVISION_GAP, StoreState, records::InternalRecordKind};
 use uuid::Uuid;
 
 use super::BackupHeader;
 use super::offline::{SoleMember, start_new_history};
 use crate::disk::FileSystem;
-use crate::error::OpenError;
+use crate::error::StoreOpenError;
 use crate::store::{Opening, StoreConfig, open_stored};
 
 /// Name of the marker file that exists while a restore writes to the folder.
@@ -38,11 +38,11 @@ pub enum RestoreError {
     )]
     Level { level: u32, known: crate::FeatureLevelRange },
     #[error("the folder cannot be made")]
-    Folder(#[source] OpenError),
+    Folder(#[source] StoreOpenError),
 }
 
-impl From<OpenError> for RestoreError {
-    fn from(error: OpenError) -> Self {
+impl From<StoreOpenError> for RestoreError {
+    fn from(error: StoreOpenError) -> Self {
         Self::Folder(error)
     }
 }
@@ -50,7 +50,7 @@ impl From<OpenError> for RestoreError {
 /// Keys of the resources that describe only the old Raft group: its join tokens, and the list of nodes that left it.
 pub(super) fn of_the_group(state: &StoreState) -> Vec<ResourceKey> {
     let keys = state.view().list(Kind::Config).map(|config| config.key.clone());
-    keys.filter(|key| RecordKind::of(key).is_some_and(|kind| !kind.rules().restored))
+    keys.filter(|key| InternalRecordKind::of(key).is_some_and(|kind| !kind.rules().restored))
         .collect()
 }
 
@@ -66,9 +66,9 @@ pub(super) fn own_address(config: &StoreConfig) -> Result<String, String> {
     }
 }
 
-fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
+fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StoreOpenError {
     let path = path.to_owned();
-    move |source| OpenError::Io { action, path, source }
+    move |source| StoreOpenError::Io { action, path, source }
 }
 
 /// Lists the names in the folder, except those that are allowed before a restore. The list is empty if the folder does not exist.
@@ -91,11 +91,11 @@ fn names(disk: &dyn FileSystem, dir: &Path) -> std::io::Result<Vec<String>> {
 }
 
 /// Returns an error if a restore into this folder was interrupted. Blocks on the disk.
-pub(crate) fn is_finished(disk: &dyn FileSystem, dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn is_finished(disk: &dyn FileSystem, dir: &Path) -> Result<(), StoreOpenError> {
     let path = dir.join(MARK);
     match disk.open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Ok(_) => Err(OpenError::Unfinished { dir: dir.to_owned() }),
+        Ok(_) => Err(StoreOpenError::Unfinished { dir: dir.to_owned() }),
         Err(error) => Err(io("read", &path)(error)),
     }
 }
@@ -150,8 +150,8 @@ pub fn restore<'a>(
             node_id: config.node_id,
             address,
         };
-        let anew = RecoveryOrigin {
-            by: OriginKind::Restore,
+        let anew = NewHistoryParams {
+            by: HistoryOriginKind::Restore,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
             gap: REVISION_GAP,
@@ -161,14 +161,14 @@ pub fn restore<'a>(
         let state = start_new_history(disk, (&stored.snapshots, &stored.log), state, (member, head.term), anew).await?;
         let node_file = stored.folder.part("node.json");
         stored.folder.set_history(state.history_id()).map_err(io("write", &node_file))?;
-        stored.log.close().await.map_err(OpenError::from)?;
+        stored.log.close().await.map_err(StoreOpenError::from)?;
         disk.remove(&mark).map_err(io("remove", &mark))?;
         disk.sync_dir(dir).map_err(io("sync", dir))?;
         let origin = state
             .view()
             .origin()
             .cloned()
-            .ok_or_else(|| OpenError::Start("a history without an origin".to_owned()))?;
+            .ok_or_else(|| StoreOpenError::Start("a history without an origin".to_owned()))?;
         Ok((state.history_id(), origin))
     })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use ursa_model::Timestamp;
 use ursa_pki::age::AgeIdentity;
 use ursa_runtime::tasks::TaskGroup;
-use ursa_state::{HistoryId, OriginKind, REVISION_GAP, StoreState};
+use ursa_state::{HistoryId, HistoryOriginKind, REVISION_GAP, StoreState};
 
 use super::recover::{self, DataFolderReport};
 use super::restore::{self, RestoreError};
@@ -13,7 +13,7 @@ use crate::disk::{FileSystem, SimDisk};
 use crate::log::EntryId;
 use crate::testing::on_disk;
 use crate::tests::{value, write as put};
-use crate::{OpenError, Store, StoreConfig};
+use crate::{Store, StoreConfig, StoreOpenError};
 
 const DIR: &str = "/node";
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
@@ -165,7 +165,7 @@ async fn restored_node_starts_a_new_history() {
     assert!(view.history_id() == history && history != old.view().history_id());
     assert_eq!(
         (origin.by, origin.history, origin.revision),
-        (OriginKind::Restore, head.history, head.revision)
+        (HistoryOriginKind::Restore, head.history, head.revision)
     );
     assert_eq!(view.origin(), Some(&origin));
     assert_eq!(view.revision(), origin.begins);
@@ -225,7 +225,7 @@ async fn interrupted_restore_never_opens_as_a_node() {
                 seen[1] += 1;
             }
             Err(error) => {
-                assert!(matches!(error, OpenError::Unfinished { .. }) && !done, "seed {seed}: {error}");
+                assert!(matches!(error, StoreOpenError::Unfinished { .. }) && !done, "seed {seed}: {error}");
                 let again = restored(&disk, &head, &state).await.unwrap_err();
                 assert!(matches!(again, RestoreError::Unfinished { .. }), "seed {seed}: {again}");
                 seen[2] += 1;
@@ -310,7 +310,10 @@ async fn recovery_is_atomic_under_power_loss() {
         let next = put(&store, "c", 3).await.unwrap();
         if is_new {
             let origin = view.origin().unwrap();
-            assert_eq!((origin.by, origin.history, origin.revision), (OriginKind::Recover, old, revision));
+            assert_eq!(
+                (origin.by, origin.history, origin.revision),
+                (HistoryOriginKind::Recover, old, revision)
+            );
             assert!(next > REVISION_GAP);
         }
         let history = view.history_id();
@@ -368,7 +371,7 @@ async fn folder_whose_log_was_cut_short_can_only_be_recovered() {
     let (file, end) = end_of_log(&disk);
     disk.damage(&file, |bytes| bytes.truncate(end - 600)).unwrap();
     let refused = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Shortened { .. }), "{refused}");
+    assert!(matches!(refused, StoreOpenError::Shortened { .. }), "{refused}");
     let survey = surveyed(&disk).await;
     assert!(
         survey.lacking.as_ref().is_some_and(|lacking| lacking.contains("and it had")),

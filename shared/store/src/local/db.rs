@@ -32,7 +32,7 @@ const FORMAT: u32 = 3;
 /// The tables of the node's local database. Each table has a separate key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum LocalTable {
+pub enum LocalDbTable {
     /// Events, keyed by their id in big-endian order.
     Events = b'e',
     /// Single values, keyed by name. An example is the newest revision whose changes have been recorded as events.
@@ -56,11 +56,11 @@ struct Meta {
 pub struct LocalWriteBatch(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
 impl LocalWriteBatch {
-    pub fn put(&mut self, table: LocalTable, key: &[u8], content: Vec<u8>) {
+    pub fn put(&mut self, table: LocalDbTable, key: &[u8], content: Vec<u8>) {
         self.0.push((whole(table, key), Some(content)));
     }
 
-    pub fn remove(&mut self, table: LocalTable, key: &[u8]) {
+    pub fn remove(&mut self, table: LocalDbTable, key: &[u8]) {
         self.0.push((whole(table, key), None));
     }
 
@@ -73,7 +73,7 @@ impl LocalWriteBatch {
     }
 }
 
-fn whole(table: LocalTable, key: &[u8]) -> Vec<u8> {
+fn whole(table: LocalDbTable, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
@@ -158,12 +158,12 @@ impl Db {
             let old = Self { key, db };
             let (key, db) = (keys.active(), start(path)?);
             let new = Self { key, db };
-            let events = old.copy_table(&new, LocalTable::Events, None)?.0;
-            old.copy_table(&new, LocalTable::Marks, None)?;
-            if old.copy_table(&new, LocalTable::Observed, Some(deadline))?.1 {
-                old.copy_table(&new, LocalTable::Copies, None)?;
+            let events = old.copy_table(&new, LocalDbTable::Events, None)?.0;
+            old.copy_table(&new, LocalDbTable::Marks, None)?;
+            if old.copy_table(&new, LocalDbTable::Observed, Some(deadline))?.1 {
+                old.copy_table(&new, LocalDbTable::Copies, None)?;
             }
-            old.copy_table(&new, LocalTable::Traffic, Some(deadline))?;
+            old.copy_table(&new, LocalDbTable::Traffic, Some(deadline))?;
             new.complete()?;
             new.flush()?;
             old.let_go();
@@ -172,7 +172,7 @@ impl Db {
     }
 
     /// Copies the intact values of a table, last key first. Returns their number, and whether the whole table was copied.
-    fn copy_table(&self, to: &Self, table: LocalTable, deadline: Option<Deadline>) -> Result<(usize, bool), Error> {
+    fn copy_table(&self, to: &Self, table: LocalDbTable, deadline: Option<Deadline>) -> Result<(usize, bool), Error> {
         let (mut batch, mut bytes) = (LocalWriteBatch::default(), 0);
         let (mut count, mut whole) = (0, true);
         for item in self.db.scan_prefix([table as u8]).rev() {
@@ -268,7 +268,7 @@ impl Db {
         (size_of::<u32>() + sealed + content) as u64
     }
 
-    pub(crate) fn get(&self, table: LocalTable, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    pub(crate) fn get(&self, table: LocalDbTable, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let key = whole(table, key);
         let found = self.db.get(&key)?;
         found.map(|stored| self.opened(&key, &stored)).transpose()
@@ -277,7 +277,7 @@ impl Db {
     /// Calls `see` for each value whose key is in `first..=last`, in ascending or descending key order, until `see` returns `Break`.
     pub(crate) fn scan(
         &self,
-        table: LocalTable,
+        table: LocalDbTable,
         (first, last): (&[u8], &[u8]),
         backwards: bool,
         mut see: impl FnMut(&[u8], &Value<'_>) -> Result<ControlFlow<()>, Error>,

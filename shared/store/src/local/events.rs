@@ -13,7 +13,7 @@ use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{Backoff, CancellationToken, heartbeat};
 use ursa_state::events::{EventFilter, EventReason, EventRecorder, EventSubject, NewEvent, StoredEvent};
 
-use super::{Db, Error, FULL_SCAN_TIMEOUT, LocalDb, LocalTable, LocalWriteBatch, OP_TIMEOUT};
+use super::{Db, Error, FULL_SCAN_TIMEOUT, LocalDb, LocalDbTable, LocalWriteBatch, OP_TIMEOUT};
 
 /// An event that is repeated within this time counts as the same event.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
@@ -27,7 +27,7 @@ const IDLE_PERIODS: u32 = 60;
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of concurrent reads. Each read may scan all events.
 const READERS: usize = 4;
-/// Key of the entry in `LocalTable::Marks` that stores the newest revision whose changes were recorded as events.
+/// Key of the entry in `LocalDbTable::Marks` that stores the newest revision whose changes were recorded as events.
 const RECORDED_REVISION: &[u8] = b"revision";
 const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 
@@ -96,7 +96,7 @@ impl Writer {
     fn load(db: &Db) -> Result<Self, Error> {
         let mut writer = Self::default();
         let since = now().saturating_sub(micros(REPEAT_WINDOW));
-        db.scan(LocalTable::Events, ALL, false, |key, value| {
+        db.scan(LocalDbTable::Events, ALL, false, |key, value| {
             writer.newest = id_of(key);
             writer.bytes += value.size();
             if writer.newest >= since {
@@ -111,7 +111,7 @@ impl Writer {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let told = db.get(LocalTable::Marks, RECORDED_REVISION)?;
+        let told = db.get(LocalDbTable::Marks, RECORDED_REVISION)?;
         writer.told = told.map_or(0, |told| id_of(&told));
         Ok(writer)
     }
@@ -124,7 +124,7 @@ impl Writer {
             let again = self.recent.get(&dedup_hash).copied();
             let again = again.filter(|recent| recent.id.saturating_add(micros(REPEAT_WINDOW)) >= now);
             if let Some(recent) = again {
-                batch.remove(LocalTable::Events, &recent.id.to_be_bytes());
+                batch.remove(LocalDbTable::Events, &recent.id.to_be_bytes());
                 self.bytes = self.bytes.saturating_sub(recent.size);
             }
             self.newest = now.max(self.newest.saturating_add(1));
@@ -149,10 +149,10 @@ impl Writer {
                 size,
             };
             self.recent.insert(dedup_hash, recent);
-            batch.put(LocalTable::Events, &event.id.to_be_bytes(), content);
+            batch.put(LocalDbTable::Events, &event.id.to_be_bytes(), content);
         }
         if self.told > before {
-            batch.put(LocalTable::Marks, RECORDED_REVISION, self.told.to_be_bytes().to_vec());
+            batch.put(LocalDbTable::Marks, RECORDED_REVISION, self.told.to_be_bytes().to_vec());
         }
         db.apply(batch)
     }
@@ -162,13 +162,13 @@ impl Writer {
         let now = now();
         let oldest = keep.max_age.map_or(0, |age| now.saturating_sub(micros(age)));
         let (mut batch, mut first_kept) = (LocalWriteBatch::default(), 0);
-        db.scan(LocalTable::Events, ALL, false, |key, value| {
+        db.scan(LocalDbTable::Events, ALL, false, |key, value| {
             if id_of(key) >= oldest && self.bytes <= keep.max_bytes {
                 return Ok(ControlFlow::Break(()));
             }
             first_kept = id_of(key).saturating_add(1);
             self.bytes = self.bytes.saturating_sub(value.size());
-            batch.remove(LocalTable::Events, key);
+            batch.remove(LocalDbTable::Events, key);
             Ok(ControlFlow::Continue(()))
         })?;
         // Forget the deleted events too. A repetition would otherwise subtract their size a second time.
@@ -292,7 +292,7 @@ impl EventLog {
     /// See [`Error`].
     pub fn told(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
-            let told = self.0.local.get(LocalTable::Marks, RECORDED_REVISION.to_vec()).await?;
+            let told = self.0.local.get(LocalDbTable::Marks, RECORDED_REVISION.to_vec()).await?;
             Ok(told.map(|told| id_of(&told)))
         })
     }
@@ -342,7 +342,7 @@ impl EventLog {
         let read = self.0.local.ask(OP_TIMEOUT, move |db| {
             let (mut found, mut reached) = (Vec::new(), None);
             let range = (&first.to_be_bytes()[..], &last.to_be_bytes()[..]);
-            db.scan(LocalTable::Events, range, backwards, |key, value| {
+            db.scan(LocalDbTable::Events, range, backwards, |key, value| {
                 if found.len() >= limit {
                     return Ok(ControlFlow::Break(()));
                 }

@@ -25,7 +25,7 @@ use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{self, Deadline};
 
 pub(crate) use db::Db;
-pub use db::{LocalTable, LocalWriteBatch};
+pub use db::{LocalDbTable, LocalWriteBatch};
 
 use crate::disk::{FileSystem, is_refusal};
 use crate::folder::DataFolder;
@@ -284,7 +284,7 @@ impl LocalDb {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn get(&self, table: LocalTable, key: Vec<u8>) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
+    pub fn get(&self, table: LocalDbTable, key: Vec<u8>) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
         Box::pin(self.ask(OP_TIMEOUT, move |db| db.get(table, &key)))
     }
 
@@ -292,7 +292,7 @@ impl LocalDb {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn all(&self, table: LocalTable) -> BoxFuture<'_, Result<Vec<Row>, Error>> {
+    pub fn all(&self, table: LocalDbTable) -> BoxFuture<'_, Result<Vec<Row>, Error>> {
         Box::pin(self.ask(FULL_SCAN_TIMEOUT, move |db| {
             let mut all = Vec::new();
             db.scan(table, (&[], &[u8::MAX; 64]), false, |key, value| {
@@ -309,7 +309,7 @@ impl LocalDb {
     /// See [`Error`]. The time limit is 10 s.
     pub fn fold<T: Send + 'static>(
         &self,
-        table: LocalTable,
+        table: LocalDbTable,
         (first, last): (Vec<u8>, Vec<u8>),
         mut state: T,
         mut see: impl FnMut(&mut T, &[u8], &[u8]) + Send + 'static,

@@ -20,12 +20,12 @@ fn open(dir: &Path, boot: &str) -> LocalDb {
 
 async fn put(local: &LocalDb, range: std::ops::Range<u32>) {
     let mut batch = LocalWriteBatch::default();
-    range.for_each(|n| batch.put(LocalTable::Observed, &n.to_be_bytes(), format!("value {n}").into_bytes()));
+    range.for_each(|n| batch.put(LocalDbTable::Observed, &n.to_be_bytes(), format!("value {n}").into_bytes()));
     local.apply(batch).await.unwrap();
 }
 
 async fn count(local: &LocalDb) -> usize {
-    local.all(LocalTable::Observed).await.unwrap().len()
+    local.all(LocalDbTable::Observed).await.unwrap().len()
 }
 
 /// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `loss_count` reports the possible loss.
@@ -101,7 +101,7 @@ async fn corruption_loses_rows_but_the_database_still_opens() {
         }
         std::fs::write(&path, &bytes).unwrap();
         let local = open(dir.path(), "boot-1");
-        for (key, value) in local.all(LocalTable::Observed).await.unwrap() {
+        for (key, value) in local.all(LocalDbTable::Observed).await.unwrap() {
             let n = u32::from_be_bytes(key.try_into().unwrap());
             assert_eq!(value, format!("value {n}").into_bytes(), "round {round}");
         }
@@ -122,7 +122,7 @@ async fn failed_database_creation_is_retried_on_reopen() {
     let at = dir.path().join("local");
     std::fs::write(&at, "in the way").unwrap();
     let local = open(&at, "boot");
-    assert!(matches!(local.all(LocalTable::Events).await, Err(Error::Closed)));
+    assert!(matches!(local.all(LocalDbTable::Events).await, Err(Error::Closed)));
     std::fs::remove_file(&at).unwrap();
     local.reopen().await;
     put(&local, 0..3).await;
@@ -138,8 +138,8 @@ async fn database_stays_small_with_mixed_long_and_short_lived_rows() {
         for n in round * 20..(round + 1) * 20 {
             let mut batch = LocalWriteBatch::default();
             for event in n * 20..(n + 1) * 20 {
-                batch.put(LocalTable::Events, &(event + 500).to_be_bytes(), vec![7; 300]);
-                batch.remove(LocalTable::Events, &event.to_be_bytes());
+                batch.put(LocalDbTable::Events, &(event + 500).to_be_bytes(), vec![7; 300]);
+                batch.remove(LocalDbTable::Events, &event.to_be_bytes());
             }
             local.apply(batch).await.unwrap();
         }

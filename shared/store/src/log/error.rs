@@ -43,12 +43,12 @@ pub enum Error {
     Hole { got: EntryId, after: String },
     /// An earlier write or sync failed, or the log was closed.
     #[error(transparent)]
-    Failed(#[from] LogFailure),
+    Failed(#[from] WalFailure),
 }
 
 /// Why the log rejects all further calls. If several failures occur, the log keeps the first one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogFailure {
+pub enum WalFailure {
     /// A write or sync failed. It is unknown what reached the disk, and a repeated sync would prove nothing.
     #[error("the log can no longer be written: {0}")]
     Disk(String),
@@ -67,8 +67,8 @@ pub struct DiskWriteRefused {
     pub closed: bool,
 }
 
-impl From<LogFailure> for io::Error {
-    fn from(failure: LogFailure) -> Self {
+impl From<WalFailure> for io::Error {
+    fn from(failure: WalFailure) -> Self {
         Self::other(failure)
     }
 }

@@ -12,14 +12,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::memory::{Found, Memory};
 use super::writer::{Job, Op, Writer};
-use super::{DiskWriteRefused, EntryId, Error, LogFailure, LogItem, LogOptions, PersistedVote, record, recover, rewrite, segment};
+use super::{DiskWriteRefused, EntryId, Error, PersistedVote, WalEntry, WalFailure, WalOptions, record, recover, rewrite, segment};
 use crate::defects::{self, InjectedDefect};
 use crate::disk::{self, FileSystem};
 use crate::seal::DataKeyRing;
 
 /// A callback that runs once a write to the log is durable, or once it is certain that the write will never be durable. It runs on the
 /// writer's thread and must not block.
-pub type FlushCallback = Box<dyn FnOnce(Result<(), LogFailure>) + Send>;
+pub type FlushCallback = Box<dyn FnOnce(Result<(), WalFailure>) + Send>;
 
 /// A value that the log keeps alive until its writer has ended. An example is the data folder's lock, which keeps other processes out while the
 /// writer can still write.
@@ -76,7 +76,7 @@ impl<E> std::fmt::Debug for WriteAheadLog<E> {
     }
 }
 
-impl<E: LogItem> WriteAheadLog<E> {
+impl<E: WalEntry> WriteAheadLog<E> {
     /// Opens the log in `dir`, and creates it if it is missing. Entries are encrypted with `keys`. Blocks on the disk. `guard` is dropped
     /// once the writer has stopped. That happens in [`WriteAheadLog::close`], or some time after the last handle is dropped.
     ///
@@ -85,7 +85,7 @@ impl<E: LogItem> WriteAheadLog<E> {
     pub fn open(
         disk: Arc<dyn FileSystem>,
         dir: &Path,
-        options: LogOptions,
+        options: WalOptions,
         keys: &DataKeyRing,
         guard: Option<LogWriterGuard>,
     ) -> Result<Self, Error> {
@@ -134,7 +134,7 @@ impl<E: LogItem> WriteAheadLog<E> {
     }
 
     /// Returns a watch that becomes `Some` when the log has failed or is closed.
-    pub fn failure(&self) -> watch::Receiver<Option<LogFailure>> {
+    pub fn failure(&self) -> watch::Receiver<Option<WalFailure>> {
         self.memory.lock().watch_failed()
     }
 
@@ -285,7 +285,7 @@ impl<E: LogItem> WriteAheadLog<E> {
         self.submit(op, Some(done)).await?;
         match receiver.await {
             Ok(result) => Ok(result?),
-            Err(_) => Err(LogFailure::Disk("its writer ended".to_owned()).into()),
+            Err(_) => Err(WalFailure::Disk("its writer ended".to_owned()).into()),
         }
     }
 
@@ -296,7 +296,7 @@ impl<E: LogItem> WriteAheadLog<E> {
                     self.memory
                         .lock()
                         .failed()
-                        .unwrap_or(LogFailure::Disk("its writer ended".to_owned()))
+                        .unwrap_or(WalFailure::Disk("its writer ended".to_owned()))
                 };
                 let permit = sender.reserve().await.map_err(closed)?;
                 // The in-memory index and the writer's queue are changed under one lock, so both see the jobs in the same order.
@@ -327,13 +327,13 @@ impl<E: LogItem> WriteAheadLog<E> {
 }
 
 /// Applies a write operation to the log's in-memory index. Returns an error if the log rejects the operation.
-fn admit<E: LogItem>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
+fn admit<E: WalEntry>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
     if let Some(failure) = memory.failed() {
         return Err(failure.into());
     }
     match op {
         Op::Append(entries) => {
-            let ids: Vec<EntryId> = entries.iter().map(LogItem::id).collect();
+            let ids: Vec<EntryId> = entries.iter().map(WalEntry::id).collect();
             memory.check_run(&ids)?;
             for entry in entries {
                 memory.push(entry.id(), entry.encode().len(), Some(entry.clone()), None)?;
@@ -349,7 +349,7 @@ fn admit<E: LogItem>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
 }
 
 /// Loop of the writer's thread.
-fn run<E: LogItem>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
+fn run<E: WalEntry>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
     let memory = writer.memory.clone();
     let limit = writer.options.batch_bytes;
     let work = std::panic::AssertUnwindSafe(|| {
@@ -363,14 +363,14 @@ fn run<E: LogItem>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, run
         }
     });
     if std::panic::catch_unwind(work).is_err() {
-        memory.lock().fail(LogFailure::Disk("its writer panicked".to_owned()));
+        memory.lock().fail(WalFailure::Disk("its writer panicked".to_owned()));
     }
     drop(writer.guard.take());
     drop(running);
 }
 
 /// Collects the next batch of writes: `first`, and the jobs that are already in `queue`, until the batch has `limit` bytes.
-pub(super) fn gather<E: LogItem>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>, limit: usize) -> Vec<Job<E>> {
+pub(super) fn gather<E: WalEntry>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>, limit: usize) -> Vec<Job<E>> {
     let mut bytes = weight(&first.op);
     let mut jobs = vec![first];
     while bytes < limit
@@ -383,7 +383,7 @@ pub(super) fn gather<E: LogItem>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E
 }
 
 /// Sets up the log's writer for a simulated disk. The writer runs on the caller's thread, or as a task if syncs take simulated time.
-fn aside<E: LogItem>(writer: Writer<E>) -> Queue<E> {
+fn aside<E: WalEntry>(writer: Writer<E>) -> Queue<E> {
     #[cfg(any(test, debug_assertions))]
     if writer.disk.sync_time().is_some() {
         let (sender, receiver) = mpsc::channel(writer.options.queue.max(1));
@@ -394,14 +394,14 @@ fn aside<E: LogItem>(writer: Writer<E>) -> Queue<E> {
     Queue::Inline(Arc::new(Mutex::new(writer)))
 }
 
-fn weight<E: LogItem>(op: &Op<E>) -> usize {
+fn weight<E: WalEntry>(op: &Op<E>) -> usize {
     match op {
         Op::Append(entries) => entries.iter().map(|entry| entry.encode().len() + record::HEADER).sum(),
         _ => record::HEADER,
     }
 }
 
-fn resolve<E: LogItem>(found: Vec<Found<E>>, dir: &Path) -> Result<Vec<E>, Error> {
+fn resolve<E: WalEntry>(found: Vec<Found<E>>, dir: &Path) -> Result<Vec<E>, Error> {
     found
         .into_iter()
         .map(|found| match found {

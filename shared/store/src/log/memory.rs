@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::segment_file::SegmentFile;
-use super::{DiskWriteRefused, EntryId, Error, LogFailure, LogItem, PersistedVote};
+use super::{DiskWriteRefused, EntryId, Error, PersistedVote, WalEntry, WalFailure};
 
 /// The position of an entry's record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(super) struct Memory<E> {
     cached_from: u64,
     cached_bytes: usize,
     cache_limit: usize,
-    failed: watch::Sender<Option<LogFailure>>,
+    failed: watch::Sender<Option<WalFailure>>,
     /// Why the disk refuses writes at the moment.
     refused: watch::Sender<Option<DiskWriteRefused>>,
     /// Number of syncs, and their total duration.
@@ -194,7 +194,7 @@ impl<E> Memory<E> {
     }
 
     /// Returns the failure that has stopped the log, or `None` while the log works.
-    pub(super) fn failed(&self) -> Option<LogFailure> {
+    pub(super) fn failed(&self) -> Option<WalFailure> {
         self.failed.borrow().clone()
     }
 
@@ -217,12 +217,12 @@ impl<E> Memory<E> {
         news
     }
 
-    pub(super) fn watch_failed(&self) -> watch::Receiver<Option<LogFailure>> {
+    pub(super) fn watch_failed(&self) -> watch::Receiver<Option<WalFailure>> {
         self.failed.subscribe()
     }
 
     /// Makes all further calls fail. Keeps and returns the first failure.
-    pub(super) fn fail(&mut self, failure: LogFailure) -> LogFailure {
+    pub(super) fn fail(&mut self, failure: WalFailure) -> WalFailure {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
             failed.get_or_insert_with(|| failure.clone());
@@ -232,7 +232,7 @@ impl<E> Memory<E> {
     }
 }
 
-impl<E: LogItem> Memory<E> {
+impl<E: WalEntry> Memory<E> {
     /// Records the position of an entry that was written (perhaps not synced). An entry that was truncated meanwhile is ignored.
     pub(super) fn written(&mut self, id: EntryId, place: RecordPosition) {
         let Some(slot) = self.slot(id.index) else { return };

@@ -38,7 +38,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use crate::entry::EntryId;
-pub use error::{DiskWriteRefused, Error, LogFailure};
+pub use error::{DiskWriteRefused, Error, WalFailure};
 pub use handle::{FlushCallback, LogState, LogWriterGuard, WriteAheadLog};
 
 /// The persisted vote of this node.
@@ -51,7 +51,7 @@ pub struct PersistedVote {
 }
 
 /// An entry that can be stored in a log.
-pub trait LogItem: Clone + Send + Sync + 'static {
+pub trait WalEntry: Clone + Send + Sync + 'static {
     /// Term and index.
     fn id(&self) -> EntryId;
 
@@ -59,13 +59,13 @@ pub trait LogItem: Clone + Send + Sync + 'static {
     /// JSON never contains it.
     fn encode(&self) -> Bytes;
 
-    /// Reverses [`LogItem::encode`]. The error says what is wrong with the bytes.
+    /// Reverses [`WalEntry::encode`]. The error says what is wrong with the bytes.
     fn decode(id: EntryId, bytes: &[u8]) -> Result<Self, String>;
 }
 
 /// Size limits for the log's files, cache and write batches. The defaults suit a disk that syncs in 0.1 to 10 ms.
 #[derive(Clone, Copy, Debug)]
-pub struct LogOptions {
+pub struct WalOptions {
     /// A new file is started when the current one reaches this size, in bytes. The default is 8 MiB: small enough that purging frees space
     /// soon, and large enough that the extra syncs for new files do not matter.
     pub segment_bytes: u64,
@@ -83,7 +83,7 @@ pub struct LogOptions {
     pub room_bytes: u64,
 }
 
-impl Default for LogOptions {
+impl Default for WalOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 8 << 20,

@@ -15,12 +15,12 @@ use super::rewrite;
 use super::segment::{self, Head, Header, Sealing};
 use super::segment_file::{SegmentFile, content_len};
 use super::writer::{self, Current, Writer};
-use super::{Error, LogItem, LogOptions};
+use super::{Error, WalEntry, WalOptions};
 use crate::defects::{self, InjectedDefect};
 use crate::disk::{self, DiskFile, FileSystem};
 use crate::seal::{DataKey, DataKeyRing};
 
-/// Maximum size of a log file that is read. The writer starts a new file at [`LogOptions::segment_bytes`], so a file exceeds that size by one
+/// Maximum size of a log file that is read. The writer starts a new file at [`WalOptions::segment_bytes`], so a file exceeds that size by one
 /// batch at most.
 const MAX_FILE: u64 = 1 << 32;
 
@@ -56,10 +56,10 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error 
 }
 
 /// Opens the log in `dir`, and creates an empty one if there is none.
-pub(super) fn open<E: LogItem>(
+pub(super) fn open<E: WalEntry>(
     disk: &Arc<dyn FileSystem>,
     dir: &Path,
-    options: LogOptions,
+    options: WalOptions,
     keys: &DataKeyRing,
 ) -> Result<Writer<E>, Error> {
     disk.create_dir(dir).map_err(failed("make", dir))?;
@@ -122,7 +122,7 @@ fn numbers(disk: &dyn FileSystem, dir: &Path) -> Result<Vec<u64>, Error> {
     Ok(names.iter().filter_map(|name| segment::number(name)).collect())
 }
 
-fn create<E: LogItem>(disk: &Arc<dyn FileSystem>, dir: &Path, options: LogOptions, keys: &DataKeyRing) -> Result<Writer<E>, Error> {
+fn create<E: WalEntry>(disk: &Arc<dyn FileSystem>, dir: &Path, options: WalOptions, keys: &DataKeyRing) -> Result<Writer<E>, Error> {
     let path = segment::path(dir, 1);
     let current = writer::begin(&**disk, dir, 1, keys.active()).map_err(failed("make", &path))?;
     let mut writer = Writer {
@@ -174,7 +174,7 @@ fn remove_leftovers(disk: &dyn FileSystem, dir: &Path, numbers: &[u64], first_ne
     }
 }
 
-impl<E: LogItem> Scan<'_, E> {
+impl<E: WalEntry> Scan<'_, E> {
     /// Reads the consecutively numbered log files up to the newest one. Returns `None` if there is no log. If the creation of the newest
     /// file was interrupted, that file's number is removed from `numbers`.
     fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, ValidPrefix)>, Error> {

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::LogItem;
+use super::WalEntry;
 use super::writer::{self, WriteError, Writer, refused_or_failed};
 use crate::disk;
 use crate::seal::DataKey;
@@ -17,7 +17,7 @@ const RESERVED_PART: u64 = 4;
 /// Minimum number of bytes to preallocate when checking for free space.
 const PROBE: u64 = 4096;
 
-impl<E: LogItem> Writer<E> {
+impl<E: WalEntry> Writer<E> {
     /// Preallocates more space in the current log file, if too little would be left after the write buffer is written. On a file system
     /// without preallocation, the log still works, but more slowly.
     ///

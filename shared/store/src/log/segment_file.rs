@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::memory::RecordPosition;
 use super::record::{self, Content};
-use super::{EntryId, Error, LogItem};
+use super::{EntryId, Error, WalEntry};
 use crate::disk::DiskFile;
 use crate::seal::{self, DataKey, KeyId, OVERHEAD};
 
@@ -26,7 +26,7 @@ impl SegmentFile {
     }
 
     /// Reads the entry `id` at the given position in the file.
-    pub(super) fn read<E: LogItem>(&self, id: EntryId, place: RecordPosition, path: &Path) -> Result<E, Error> {
+    pub(super) fn read<E: WalEntry>(&self, id: EntryId, place: RecordPosition, path: &Path) -> Result<E, Error> {
         let mut bytes = vec![0; place.size];
         let read = self.file.read_at(place.offset, &mut bytes);
         read.map_err(|source| Error::Io {

@@ -3,17 +3,17 @@
 use tokio::sync::{mpsc, watch};
 use ursa_runtime::lease::Deadline;
 
-use super::LogItem;
+use super::WalEntry;
 use super::handle::gather;
 use super::writer::{Job, Op, Writer};
 
 /// Runs the writer as a task.
 #[allow(clippy::disallowed_methods, reason = "it ends with the last handle to the log, as the thread does")]
-pub(super) fn spawn<E: LogItem>(writer: Writer<E>, queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
+pub(super) fn spawn<E: WalEntry>(writer: Writer<E>, queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
     tokio::spawn(run(writer, queue, running));
 }
 
-async fn run<E: LogItem>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
+async fn run<E: WalEntry>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, running: watch::Sender<()>) {
     let limit = writer.options.batch_bytes;
     while let Some(first) = queue.recv().await {
         let jobs = gather(first, &mut queue, limit);

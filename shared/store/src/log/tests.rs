@@ -27,7 +27,7 @@ const DIR: &str = "/node/log";
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Text(EntryId, String);
 
-impl LogItem for Text {
+impl WalEntry for Text {
     fn id(&self) -> EntryId {
         self.0
     }
@@ -51,12 +51,12 @@ fn text(term: u64, index: u64, len: usize) -> Text {
     Text(id(term, index), format!("entry {term}.{index} {}", "x".repeat(len)))
 }
 
-fn small() -> LogOptions {
-    LogOptions {
+fn small() -> WalOptions {
+    WalOptions {
         segment_bytes: 700,
         cache_bytes: 200,
         room_bytes: 90,
-        ..LogOptions::default()
+        ..WalOptions::default()
     }
 }
 
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Model {
 
 impl Model {
     fn last(&self) -> Option<EntryId> {
-        self.entries.values().next_back().map(LogItem::id).or(self.purged)
+        self.entries.values().next_back().map(WalEntry::id).or(self.purged)
     }
 
     fn take(&mut self, effect: &Effect) {
@@ -199,7 +199,7 @@ impl Life<'_> {
                 Op::Truncate(to)
             }
             16 | 17 => {
-                let Some(committed) = pick(self.rng).and_then(|index| self.model.entries.get(&index)).map(LogItem::id) else {
+                let Some(committed) = pick(self.rng).and_then(|index| self.model.entries.get(&index)).map(WalEntry::id) else {
                     return self.op();
                 };
                 self.committed = self.committed.max(Some(committed));

@@ -17,7 +17,7 @@ use super::record::{self, Content};
 use super::rewrite::Rewritten;
 use super::segment::{self, Head, Sealing};
 use super::segment_file::{self, SegmentFile};
-use super::{DiskWriteRefused, EntryId, LogFailure, LogItem, LogOptions, PersistedVote};
+use super::{DiskWriteRefused, EntryId, PersistedVote, WalEntry, WalFailure, WalOptions};
 use crate::defects::{self, InjectedDefect};
 use crate::disk::{self, DiskFile, FileSystem};
 use crate::seal::{DataKey, DataKeyRing};
@@ -52,7 +52,7 @@ impl<E> Job<E> {
         }
     }
 
-    fn finish(self, result: Result<(), LogFailure>) {
+    fn finish(self, result: Result<(), WalFailure>) {
         if let Some(done) = self.done {
             done(result);
         }
@@ -113,7 +113,7 @@ pub(super) struct Current {
 pub(super) struct Writer<E> {
     pub disk: Arc<dyn FileSystem>,
     pub dir: PathBuf,
-    pub options: LogOptions,
+    pub options: WalOptions,
     pub keys: DataKeyRing,
     pub memory: Arc<Mutex<Memory<E>>>,
     pub current: Current,
@@ -132,7 +132,7 @@ pub(super) struct Writer<E> {
     pub guard: Option<LogWriterGuard>,
 }
 
-impl<E: LogItem> Writer<E> {
+impl<E: WalEntry> Writer<E> {
     /// Queues `jobs` behind the waiting jobs, and writes them all. Callbacks run on this thread.
     pub(super) fn process(&mut self, jobs: Vec<Job<E>>) {
         let retries = jobs.iter().any(|job| matches!(job.op, Op::Retry));
@@ -161,7 +161,7 @@ impl<E: LogItem> Writer<E> {
                 Err(WriteError::Failed(error)) => ("the log can no longer be written: this node stops", error),
             };
             tracing::error!(segment = self.current.seq, %error, "{what}");
-            let failure = self.memory.lock().fail(LogFailure::Disk(error.to_string()));
+            let failure = self.memory.lock().fail(WalFailure::Disk(error.to_string()));
             self.give_up(failure);
         }
     }
@@ -187,7 +187,7 @@ impl<E: LogItem> Writer<E> {
     fn finish(&mut self, batch: &Batch) {
         if batch.closes {
             // Mark the log as closed before the callback runs, so that the caller finds it closed.
-            self.memory.lock().fail(LogFailure::Closed);
+            self.memory.lock().fail(WalFailure::Closed);
         }
         self.publish_disk_state(self.no_room.clone());
         let mut rewritten = Vec::new();
@@ -207,9 +207,9 @@ impl<E: LogItem> Writer<E> {
     }
 
     /// Fails all jobs. Nothing is written any more.
-    fn give_up(&mut self, failure: LogFailure) {
+    fn give_up(&mut self, failure: WalFailure) {
         if self.waiting.iter().any(|job| matches!(job.op, Op::Close)) {
-            self.memory.lock().fail(LogFailure::Closed);
+            self.memory.lock().fail(WalFailure::Closed);
         }
         for job in self.waiting.drain(..) {
             job.finish(Err(failure.clone()));

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 use super::peers::Shared;
 use crate::log::{EntryId, PersistedVote};
 
@@ -46,7 +46,7 @@ struct Member {
     settled: Option<AckedIndex>,
     /// Set if the member has restarted without entries that it had acknowledged. Holds the instance id of the member's process, and the
     /// error to send to that process.
-    lacks: Option<(Uuid, PeerRefusal)>,
+    lacks: Option<(Uuid, PeerCallRejection)>,
 }
 
 /// The acknowledged indexes of all members.
@@ -113,7 +113,7 @@ impl AckedIndexes {
 
     /// Records that member `node` has lost log entries that it had acknowledged. `instance_id` identifies the member's current process,
     /// which is rejected with `refusal` from now on.
-    pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: PeerRefusal) {
+    pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: PeerCallRejection) {
         self.members.lock().entry(node).or_default().lacks = Some((instance_id, refusal));
     }
 
@@ -121,8 +121,8 @@ impl AckedIndexes {
     /// `end` is the last entry that its log had when that process started.
     ///
     /// # Errors
-    /// [`PeerRefusal::Shortened`].
-    pub(crate) fn check(&self, node: u64, instance_id: Uuid, end: Option<Option<EntryId>>) -> Result<(), PeerRefusal> {
+    /// [`PeerCallRejection::Shortened`].
+    pub(crate) fn check(&self, node: u64, instance_id: Uuid, end: Option<Option<EntryId>>) -> Result<(), PeerCallRejection> {
         let members = self.members.lock();
         let Some(member) = members.get(&node) else { return Ok(()) };
         if let Some((_, refusal)) = member.lacks.as_ref().filter(|(of, _)| *of == instance_id) {
@@ -131,11 +131,13 @@ impl AckedIndexes {
         match (member.settled, end) {
             // Compare only with entries that an earlier process of the member acknowledged. The current process reported `end` at its
             // start, and may have acknowledged more entries since.
-            (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => Err(PeerRefusal::Shortened {
-                node,
-                had: settled.index,
-                has: end.map(|end| end.index),
-            }),
+            (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => {
+                Err(PeerCallRejection::Shortened {
+                    node,
+                    had: settled.index,
+                    has: end.map(|end| end.index),
+                })
+            }
             _ => Ok(()),
         }
     }
@@ -179,8 +181,8 @@ impl Shared {
 
     /// Handles a follower that lacks the entry `prev`, although it had acknowledged that entry to this leader. The follower's messages are
     /// rejected from then on.
-    pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> PeerRefusal {
-        let refusal = PeerRefusal::Shortened {
+    pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> PeerCallRejection {
+        let refusal = PeerCallRejection::Shortened {
             node,
             had: had.index,
             has: prev.index.checked_sub(1),
@@ -209,8 +211,8 @@ mod tests {
         Uuid::from_u128(n)
     }
 
-    fn short(had: u64, has: Option<u64>) -> Result<(), PeerRefusal> {
-        Err(PeerRefusal::Shortened { node: 3, had, has })
+    fn short(had: u64, has: Option<u64>) -> Result<(), PeerCallRejection> {
+        Err(PeerCallRejection::Shortened { node: 3, had, has })
     }
 
     #[test]

@@ -27,15 +27,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use ursa_runtime::error::ErrorChain;
-use ursa_runtime::tasks::{StopReason, TaskGroup};
+use ursa_runtime::tasks::{ProcessStopReason, TaskGroup};
 use ursa_runtime::{Backoff, CancellationToken};
 
 use super::call::{CallError, Method};
 use super::wire::{self, Hello, HelloAnswer};
-use super::{ConnectionClass, PeerRefusal, RaftPeers};
+use super::{PeerCallRejection, PeerConnectionClass, RaftPeers};
 use crate::codec::MemberAddress;
 use crate::disk;
-use crate::store::{FirstStart, Inner, Store};
+use crate::store::{FirstStartMode, Inner, Store};
 
 /// Timeout of a `Hello` request, with which a node presents itself to another member. The timeout is increased when the round-trip time
 /// between the members is long.
@@ -66,7 +66,7 @@ async fn send_hello(peers: &RaftPeers, node: u64, words: Bytes) -> Result<HelloA
     let answer = peers
         .call(
             node,
-            ConnectionClass::Requests,
+            PeerConnectionClass::Requests,
             Method::Hello,
             words,
             HELLO_WAIT * peers.shared.clock.scale(),
@@ -88,7 +88,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let mut noted = BTreeMap::new();
     let others: Vec<u64> = members.keys().copied().filter(|id| *id != peers.node_id()).collect();
-    let Some(founds) = store.upgrade().map(|store| store.config.first_start == FirstStart::Found) else {
+    let Some(founds) = store.upgrade().map(|store| store.config.first_start == FirstStartMode::Found) else {
         return;
     };
     let token = store.upgrade().and_then(|store| store.config.cluster.as_ref()?.join.clone());
@@ -99,7 +99,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<
             Err(objection) => {
                 let error = format!("this node is not let into the group: {objection}");
                 tracing::error!(error, "the token was refused");
-                return tasks.stop(StopReason::Failed {
+                return tasks.stop(ProcessStopReason::Failed {
                     task: "store".to_owned(),
                     error,
                 });
@@ -119,7 +119,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<
                     noted.insert(*id, hello.founded);
                 }
                 Err(error) => {
-                    disagree |= matches!(&error, CallError::Refused(PeerRefusal::OtherMembers { .. }));
+                    disagree |= matches!(&error, CallError::Refused(PeerCallRejection::OtherMembers { .. }));
                     tracing::debug!(peer = id, %error, "a member did not answer the hello");
                 }
             }
@@ -139,7 +139,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<
     let first = is_new(&noted).then_some(members);
     if let Err(error) = enter(&store, &peers, first).await {
         tracing::error!(error, "cannot admit this node to the group");
-        tasks.stop(StopReason::Failed {
+        tasks.stop(ProcessStopReason::Failed {
             task: "store".to_owned(),
             error,
         });
@@ -150,7 +150,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: RaftPeers, members: BTreeMap<
 async fn enter(store: &Store, peers: &RaftPeers, first: Option<BTreeMap<u64, MemberAddress>>) -> Result<(), String> {
     let inner = store.inner();
     let mut founder = false;
-    if inner.config.first_start == FirstStart::Found
+    if inner.config.first_start == FirstStartMode::Found
         && let Some(members) = first
     {
         let is_member = inner.raft.is_initialized().await.map_err(|error| ErrorChain(&error).to_string())?;

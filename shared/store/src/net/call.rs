@@ -3,11 +3,11 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 
 /// The purpose of a connection to another member. Each class has its own connection, which is opened on first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ConnectionClass {
+pub enum PeerConnectionClass {
     /// Heartbeats, votes, leadership transfers.
     Control,
     /// Entries of the log.
@@ -52,11 +52,11 @@ pub(crate) enum CallError {
     Timeout(Duration),
     /// The other side refused the call before it did anything.
     #[error(transparent)]
-    Refused(PeerRefusal),
+    Refused(PeerCallRejection),
     /// A response arrived but cannot be used: it cannot be decoded, or its sender's identity differs from the one recorded for that member.
     /// The call may have had its effect.
     #[error("invalid response: {0}")]
-    InvalidResponse(PeerRefusal),
+    InvalidResponse(PeerCallRejection),
 }
 
 /// Translates a gRPC status. tonic reports `Unavailable` when there is no connection, and other codes when a connection breaks during a

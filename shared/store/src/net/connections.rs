@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 use ursa_runtime::progress::TransferProgress;
 
-use super::ConnectionClass;
+use super::PeerConnectionClass;
 use super::dial::Dialer;
 
 /// Interval and timeout of pings on connections with small messages. The timeout covers two lost packets at a round trip of 300 ms.
@@ -43,11 +43,11 @@ struct Connection {
 #[derive(Debug)]
 pub(crate) struct Connections {
     dial: Arc<Dialer>,
-    open: Mutex<BTreeMap<(u64, ConnectionClass), Connection>>,
+    open: Mutex<BTreeMap<(u64, PeerConnectionClass), Connection>>,
 }
 
-fn is_bulk(class: ConnectionClass) -> bool {
-    !matches!(class, ConnectionClass::Control | ConnectionClass::OtherServices)
+fn is_bulk(class: PeerConnectionClass) -> bool {
+    !matches!(class, PeerConnectionClass::Control | PeerConnectionClass::OtherServices)
 }
 
 impl Connections {
@@ -56,7 +56,7 @@ impl Connections {
         Self { dial, open }
     }
 
-    fn with<T>(&self, node: u64, class: ConnectionClass, work: impl FnOnce(&mut Connection) -> T) -> T {
+    fn with<T>(&self, node: u64, class: PeerConnectionClass, work: impl FnOnce(&mut Connection) -> T) -> T {
         let mut open = self.open.lock();
         work(open.entry((node, class)).or_insert_with(|| Connection {
             channel: None,
@@ -66,7 +66,7 @@ impl Connections {
     }
 
     /// The channel to a member. It connects when it is first used, and again after it broke.
-    pub(super) fn channel(&self, node: u64, class: ConnectionClass) -> Channel {
+    pub(super) fn channel(&self, node: u64, class: PeerConnectionClass) -> Channel {
         self.with(node, class, |connection| {
             let progress = &connection.progress;
             let channel = connection.channel.get_or_insert_with(|| self.open(node, class, progress.clone()));
@@ -74,18 +74,18 @@ impl Connections {
         })
     }
 
-    pub(super) fn progress(&self, node: u64, class: ConnectionClass) -> TransferProgress {
+    pub(super) fn progress(&self, node: u64, class: PeerConnectionClass) -> TransferProgress {
         self.with(node, class, |connection| connection.progress.clone())
     }
 
-    pub(super) fn answered(&self, node: u64, class: ConnectionClass) {
+    pub(super) fn answered(&self, node: u64, class: PeerConnectionClass) {
         self.with(node, class, |connection| connection.unanswered_since = None);
     }
 
     /// Records that a call which started at `began` has timed out. If a connection for large messages has had no response and has
     /// transferred no bytes for the duration `patience`, the next call gets a new connection. This recovers faster than TCP, which
     /// retransmits at growing intervals.
-    pub(super) fn timed_out(&self, node: u64, class: ConnectionClass, began: Instant, patience: Duration) {
+    pub(super) fn timed_out(&self, node: u64, class: PeerConnectionClass, began: Instant, patience: Duration) {
         self.with(node, class, |connection| {
             let unanswered = connection.unanswered_since.get_or_insert(began).elapsed();
             if is_bulk(class) && unanswered.min(connection.progress.age()) >= patience {
@@ -99,7 +99,7 @@ impl Connections {
         self.open.lock().retain(|(id, _), _| *id != node);
     }
 
-    fn open(&self, node: u64, class: ConnectionClass, progress: TransferProgress) -> Channel {
+    fn open(&self, node: u64, class: PeerConnectionClass, progress: TransferProgress) -> Channel {
         let dial = self.dial.clone();
         let (interval, timeout) = if is_bulk(class) { BULK_PINGS } else { PINGS };
         // The host name in this URI is a placeholder. The connector chooses the address and does TLS itself.

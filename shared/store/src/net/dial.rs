@@ -17,7 +17,7 @@ use ursa_runtime::lease;
 use ursa_runtime::progress::{MeteredStream, TransferProgress};
 use ursa_runtime::throttle::LogThrottle;
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 use super::tls::{Identity, refusal_of};
 
 /// Timeout for the TCP connection and the TLS handshake. TCP repeats a lost SYN after 1 s. After this timeout the member counts as
@@ -29,7 +29,7 @@ const SERVER_NAME: &str = "ursa-node";
 /// Connection state of a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
-    pub(super) problem: Option<PeerRefusal>,
+    pub(super) problem: Option<PeerCallRejection>,
     /// Whether a problem was logged since the member's last response.
     told: bool,
     pub(super) unreachable: Option<String>,
@@ -103,7 +103,7 @@ impl Dialer {
 
     /// Stores `refusal` as the reason why this node cannot communicate with member `node`. A refusal that is not transient is logged if it
     /// differs from the stored one. The same message is logged at most once a minute.
-    pub(super) fn refused(&self, node: u64, refusal: &PeerRefusal) {
+    pub(super) fn refused(&self, node: u64, refusal: &PeerCallRejection) {
         let mut states = self.states.lock();
         let state = states.entry(node).or_default();
         if refusal.is_transient() {
@@ -113,9 +113,9 @@ impl Dialer {
             match (&state.problem, refusal) {
                 // `NotMember` is normal while some members know about a new node and others do not yet. So do not log it if a similar
                 // refusal is already stored.
-                (Some(PeerRefusal::NotMember { .. } | PeerRefusal::HasLeft { .. }), PeerRefusal::NotMember { .. }) => {}
+                (Some(PeerCallRejection::NotMember { .. } | PeerCallRejection::HasLeft { .. }), PeerCallRejection::NotMember { .. }) => {}
                 _ if !may_tell() => {}
-                (_, PeerRefusal::NotMember { .. }) => {
+                (_, PeerCallRejection::NotMember { .. }) => {
                     state.told = true;
                     tracing::warn!(peer = node, %refusal, "cannot communicate with a member");
                 }

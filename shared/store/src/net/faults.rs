@@ -15,7 +15,7 @@ use crate::level::FeatureLevelRange;
 
 /// A network fault that a test injects on the link to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkCut {
+pub enum InjectedLinkFault {
     /// Requests are lost, so there are no responses either.
     Requests,
     /// Requests arrive, but responses are lost.
@@ -31,7 +31,7 @@ pub enum LinkCut {
 /// The network faults that a test has injected into one node.
 #[derive(Debug)]
 pub struct LinkFaults {
-    cuts: watch::Sender<BTreeMap<u64, LinkCut>>,
+    cuts: watch::Sender<BTreeMap<u64, InjectedLinkFault>>,
     /// Simulates an older version, which does not report where its log ended at startup.
     pub hides_log_end: AtomicBool,
     /// If set, this node responds like an older version that does not support append streams.
@@ -67,7 +67,7 @@ impl Default for LinkFaults {
 
 impl LinkFaults {
     /// Injects a fault into the link to `node`. `None` restores the link.
-    pub fn set(&self, node: u64, cut: Option<LinkCut>) {
+    pub fn set(&self, node: u64, cut: Option<InjectedLinkFault>) {
         self.cuts.send_modify(|cuts| {
             match cut {
                 Some(cut) => cuts.insert(node, cut),
@@ -96,15 +96,15 @@ impl LinkFaults {
         }
     }
 
-    fn of(&self, node: u64) -> Option<LinkCut> {
+    fn of(&self, node: u64) -> Option<InjectedLinkFault> {
         self.cuts.borrow().get(&node).copied()
     }
 
     /// Applies the injected faults to an outgoing request. It returns only when the request may be sent to `node`.
     pub(crate) async fn request(&self, node: u64, method: Method) {
         match self.of(node) {
-            Some(LinkCut::Requests) => std::future::pending().await,
-            Some(LinkCut::Appends) if method == Method::TransferLeader => std::future::pending().await,
+            Some(InjectedLinkFault::Requests) => std::future::pending().await,
+            Some(InjectedLinkFault::Appends) if method == Method::TransferLeader => std::future::pending().await,
             _ => {}
         }
     }
@@ -114,10 +114,10 @@ impl LinkFaults {
     pub(crate) async fn answer(&self, node: u64, method: Method, answer: &mut Result<Response<peer::Answer>, Status>) {
         match self.of(node) {
             None => {}
-            Some(LinkCut::Appends) if method != Method::Append => {}
-            Some(LinkCut::Requests | LinkCut::Answers | LinkCut::Appends) => std::future::pending().await,
-            Some(LinkCut::Late(by)) => Deadline::after(by).passed().await,
-            Some(LinkCut::Nameless) => {
+            Some(InjectedLinkFault::Appends) if method != Method::Append => {}
+            Some(InjectedLinkFault::Requests | InjectedLinkFault::Answers | InjectedLinkFault::Appends) => std::future::pending().await,
+            Some(InjectedLinkFault::Late(by)) => Deadline::after(by).passed().await,
+            Some(InjectedLinkFault::Nameless) => {
                 if let Ok(answer) = answer {
                     answer.get_mut().from = None;
                 }

@@ -12,15 +12,15 @@ use bytes::Bytes;
 use ursa_proto::peer;
 use uuid::Uuid;
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 use super::known::MAX_POSSIBLE;
 use super::peers::{Shared, malformed, sixteen};
 
 /// Parses the instance ids that a sender lists.
 ///
 /// # Errors
-/// [`PeerRefusal::Malformed`].
-pub(super) fn instance_ids(past: &peer::Past) -> Result<Vec<Uuid>, PeerRefusal> {
+/// [`PeerCallRejection::Malformed`].
+pub(super) fn instance_ids(past: &peer::Past) -> Result<Vec<Uuid>, PeerCallRejection> {
     if past.boots.len() > MAX_POSSIBLE {
         return Err(malformed("too many boots"));
     }
@@ -40,10 +40,10 @@ impl Shared {
         }
     }
 
-    /// Handles a rejection from member `node`. A `PeerRefusal::Introduce` means that the member still knows this node by the instance id of an
+    /// Handles a rejection from member `node`. A `PeerCallRejection::Introduce` means that the member still knows this node by the instance id of an
     /// earlier process. In that case this function stores the earlier id, and the member then accepts the next call.
-    pub(super) async fn introduced(&self, node: u64, refusal: PeerRefusal) -> PeerRefusal {
-        if let PeerRefusal::Introduce { node: it, known } = &refusal
+    pub(super) async fn introduced(&self, node: u64, refusal: PeerCallRejection) -> PeerCallRejection {
+        if let PeerCallRejection::Introduce { node: it, known } = &refusal
             && *it == self.node
             && let Err(failed) = self.known.introduce(node, *known, self.me.instance_id).await
         {
@@ -57,10 +57,10 @@ impl Shared {
     ///
     /// # Errors
     /// The calling member has recorded another data folder for this node, or a process that this node's folder has no record of.
-    pub(super) async fn check_known_as(&self, call: &peer::Call) -> Result<(), PeerRefusal> {
+    pub(super) async fn check_known_as(&self, call: &peer::Call) -> Result<(), PeerCallRejection> {
         let caller = call.from.as_ref().map(|sender| sender.node).unwrap_or_default();
         if !call.to_folder.is_empty() && Uuid::from_bytes(sixteen(&call.to_folder)?) != self.me.folder {
-            let refusal = PeerRefusal::OtherFolder { node: self.node };
+            let refusal = PeerCallRejection::OtherFolder { node: self.node };
             self.told_of_me(caller, &refusal);
             return Err(refusal);
         }
@@ -77,9 +77,9 @@ impl Shared {
                 if self.known.was_ours(known) {
                     // The caller has recorded the instance id of an old process of this node, although the caller had already recorded a
                     // newer one before. So the caller runs on an old copy of its data folder.
-                    return Err(PeerRefusal::OlderCopy { node: caller });
+                    return Err(PeerCallRejection::OlderCopy { node: caller });
                 }
-                let refusal = PeerRefusal::OlderCopy { node: self.node };
+                let refusal = PeerCallRejection::OlderCopy { node: self.node };
                 self.evict(&refusal);
                 return Err(refusal);
             }
@@ -90,31 +90,31 @@ impl Shared {
 
     /// Handles a rejection in which member `by` disputes this node's identity. Before this node is admitted, it stops at once if the member
     /// has recorded another data folder for it. After admission, it treats a single such rejection as a mistake of that member.
-    pub(super) fn told_of_me(&self, by: u64, refusal: &PeerRefusal) {
+    pub(super) fn told_of_me(&self, by: u64, refusal: &PeerCallRejection) {
         if !refusal.evicts(self.node) {
             return;
         }
-        if let PeerRefusal::HasLeft { history, .. } = refusal {
+        if let PeerCallRejection::HasLeft { history, .. } = refusal {
             // The refusal says that this node was removed. Believe it only if it comes from this node's own group.
             if self.history.read().is_none_or(|ours| ours == *history) {
                 self.evict(refusal);
             }
             return;
         }
-        if matches!(refusal, PeerRefusal::Shortened { .. } | PeerRefusal::Level { .. }) {
+        if matches!(refusal, PeerCallRejection::Shortened { .. } | PeerCallRejection::Level { .. }) {
             // One member's report is enough to evict this node in these two cases. Even if that member runs on an old copy of its data
             // folder, the log index or feature level that it reports can only be too low, never too high.
             self.evict(refusal);
             return;
         }
         let placed = self.admitted.load(Ordering::Acquire);
-        let copy = !matches!(refusal, PeerRefusal::OtherFolder { .. });
+        let copy = !matches!(refusal, PeerCallRejection::OtherFolder { .. });
         if !placed || copy && self.roster.evicted_by(by) {
             self.evict(refusal);
         }
     }
 
-    fn evict(&self, refusal: &PeerRefusal) {
+    fn evict(&self, refusal: &PeerCallRejection) {
         self.evicted.send_if_modified(|told| {
             let new = told.is_none();
             told.get_or_insert_with(|| refusal.clone());

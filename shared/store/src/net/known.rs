@@ -10,7 +10,7 @@
 //!
 //! This node stores two things for each member: the member's instance id, and a list of this node's own instance ids that the member may
 //! have recorded. The list stays short, because after a restart this node introduces its new instance id in three steps:
-//! 1. The member rejects this node's call with [`PeerRefusal::Introduce`], which contains the instance id that the member has recorded for this
+//! 1. The member rejects this node's call with [`PeerCallRejection::Introduce`], which contains the instance id that the member has recorded for this
 //!    node.
 //! 2. This node durably stores the instance id that the member reported, together with its current instance id.
 //! 3. The member records this node's current instance id.
@@ -31,11 +31,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 use super::acked::AckedIndex;
 use crate::disk::{self, FileSystem};
-use crate::error::OpenError;
-use crate::folder::{self, DataFolder, WeakLock};
+use crate::error::StoreOpenError;
+use crate::folder::{self, DataFolder, WeakDataFolderLock};
 
 /// Maximum size of `peers.json`, in bytes. The file describes only a few members.
 const MAX_FILE: u64 = 1 << 20;
@@ -221,7 +221,7 @@ pub(crate) struct KnownPeers {
     node: u64,
     disk: Arc<dyn FileSystem>,
     path: PathBuf,
-    lock: WeakLock,
+    lock: WeakDataFolderLock,
     /// Instance ids of this node, from `node.json`.
     instance_ids: Vec<Uuid>,
     entries: Arc<Mutex<BTreeMap<u64, Entry>>>,
@@ -235,7 +235,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The file cannot be read or parsed, or it is missing and must exist.
-    pub(crate) fn open(disk: Arc<dyn FileSystem>, folder: &DataFolder, missing: IfMissing) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: Arc<dyn FileSystem>, folder: &DataFolder, missing: IfMissing) -> Result<Self, StoreOpenError> {
         let path = folder.part("peers.json");
         let entries = match disk::read_file(&*disk, &path, MAX_FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| folder::Error::Damaged {
@@ -243,11 +243,11 @@ impl KnownPeers {
                 reason: error.to_string(),
             })?,
             Err(error) if error.kind() == ErrorKind::NotFound && missing == IfMissing::Fail => {
-                return Err(OpenError::PeersLost { path });
+                return Err(StoreOpenError::PeersLost { path });
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 if missing == IfMissing::Create {
-                    disk::write_atomic(&*disk, &path, b"{}\n").map_err(|source| OpenError::Io {
+                    disk::write_atomic(&*disk, &path, b"{}\n").map_err(|source| StoreOpenError::Io {
                         action: "write",
                         path: path.clone(),
                         source,
@@ -256,7 +256,7 @@ impl KnownPeers {
                 BTreeMap::new()
             }
             Err(source) => {
-                return Err(OpenError::Io {
+                return Err(StoreOpenError::Io {
                     action: "read",
                     path,
                     source,
@@ -294,9 +294,9 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The presented identity does not match the recorded one.
-    pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), PeerRefusal> {
+    pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), PeerCallRejection> {
         match self.admit(node, found) {
-            Ok(_) | Err(PeerRefusal::Introduce { .. }) => Ok(()),
+            Ok(_) | Err(PeerCallRejection::Introduce { .. }) => Ok(()),
             Err(refusal) => Err(refusal),
         }
     }
@@ -305,7 +305,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// The identity does not match the one recorded for the member, or it cannot be stored.
-    pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), PeerRefusal> {
+    pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), PeerCallRejection> {
         if self.admit(node, &found)? {
             return Ok(());
         }
@@ -325,7 +325,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// `peers.json` cannot be written.
-    pub(crate) async fn introduce(&self, node: u64, known: Option<Uuid>, instance_id: Uuid) -> Result<(), PeerRefusal> {
+    pub(crate) async fn introduce(&self, node: u64, known: Option<Uuid>, instance_id: Uuid) -> Result<(), PeerCallRejection> {
         let writing = self.writing.clone().lock_owned().await;
         let before = self.possible(node);
         let after = possible(&before, known, instance_id);
@@ -345,7 +345,7 @@ impl KnownPeers {
     ///
     /// # Errors
     /// `peers.json` cannot be written.
-    pub(crate) async fn note_acked(&self, node: u64, acked: AckedIndex) -> Result<(), PeerRefusal> {
+    pub(crate) async fn note_acked(&self, node: u64, acked: AckedIndex) -> Result<(), PeerCallRejection> {
         let noted = || self.entries.lock().get(&node).and_then(|entry| entry.acked) == Some(acked);
         if noted() {
             return Ok(());
@@ -364,10 +364,10 @@ impl KnownPeers {
         writing: tokio::sync::OwnedMutexGuard<()>,
         node: u64,
         change: impl FnOnce(&mut Entry) + Send,
-    ) -> Result<(), PeerRefusal> {
+    ) -> Result<(), PeerCallRejection> {
         let mut entries = self.entries.lock().clone();
         if entries.len() >= MAX_KNOWN && !entries.contains_key(&node) {
-            return Err(PeerRefusal::Malformed {
+            return Err(PeerCallRejection::Malformed {
                 reason: "too many members".to_owned(),
             });
         }
@@ -384,7 +384,7 @@ impl KnownPeers {
         .await;
         if let Err(error) = written {
             tracing::error!(path = %self.path.display(), %error, "cannot store the list of known members");
-            return Err(PeerRefusal::DiskRefuses {
+            return Err(PeerCallRejection::DiskRefuses {
                 node: self.node,
                 reason: format!("{}: {error}", self.path.display()),
             });
@@ -394,18 +394,18 @@ impl KnownPeers {
 
     /// Checks a member's identity. Returns `true` if this identity is already recorded, and `false` if it is valid but must still be
     /// recorded.
-    fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, PeerRefusal> {
+    fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, PeerCallRejection> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {
             IdentityCheck::Same => Ok(true),
             IdentityCheck::Note => Ok(false),
-            IdentityCheck::Introduce => Err(PeerRefusal::Introduce {
+            IdentityCheck::Introduce => Err(PeerCallRejection::Introduce {
                 node,
                 known: known.map(|met| met.instance.instance_id),
             }),
-            IdentityCheck::OtherFolder => Err(PeerRefusal::OtherFolder { node }),
-            IdentityCheck::OlderCopy => Err(PeerRefusal::OlderCopy { node }),
-            IdentityCheck::Doubled => Err(PeerRefusal::Doubled { node }),
+            IdentityCheck::OtherFolder => Err(PeerCallRejection::OtherFolder { node }),
+            IdentityCheck::OlderCopy => Err(PeerCallRejection::OlderCopy { node }),
+            IdentityCheck::Doubled => Err(PeerCallRejection::Doubled { node }),
         }
     }
 }

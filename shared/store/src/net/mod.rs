@@ -44,13 +44,13 @@ use std::sync::Arc;
 
 use ursa_runtime::config::RedactedValue;
 
-pub(crate) use call::ConnectionClass;
+pub(crate) use call::PeerConnectionClass;
 pub(crate) use contact::Contact;
 pub use contact::QuorumContact;
 pub use peers::{PeerStatus, RaftPeers};
-pub use refusal::PeerRefusal;
+pub use refusal::PeerCallRejection;
 pub use round_trips::lease_for;
-pub use serve::PeerNode;
+pub use serve::AuthenticatedPeer;
 pub(crate) use serve::{identified as serve_routes, limits as serve_limits};
 pub use tls::NodeTls;
 
@@ -62,7 +62,7 @@ pub struct ClusterConfig {
     pub members: BTreeMap<u64, String>,
     /// Addresses that only this node uses to reach a member, for example through a proxy. The default is none.
     pub dial: BTreeMap<u64, String>,
-    /// Token with which this node joins a running group on its first start. Use it with [`crate::FirstStart::WaitToBeAdded`].
+    /// Token with which this node joins a running group on its first start. Use it with [`crate::FirstStartMode::WaitToBeAdded`].
     pub join: Option<RedactedValue<String>>,
     /// The node's certificate, its key, and the CA of the cluster. New values are used from the next connection on.
     pub tls: tokio::sync::watch::Receiver<Arc<NodeTls>>,

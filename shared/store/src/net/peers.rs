@@ -25,7 +25,7 @@ use uuid::Uuid;
 use super::acked::AckedIndexes;
 use super::append_stream::AppendStream;
 use super::apply_lag::ApplyLag;
-use super::call::{CallError, ConnectionClass, Method, call_error};
+use super::call::{CallError, Method, PeerConnectionClass, call_error};
 use super::connections::{Connections, transfer_time};
 use super::dial::Dialer;
 use super::disks::Disks;
@@ -33,7 +33,7 @@ use super::known::{Instance, KnownPeers, PresentedIdentity};
 use super::roster::Roster;
 use super::round_trips::RoundTrips;
 use super::tls::Identity;
-use super::{Contact, PeerRefusal};
+use super::{Contact, PeerCallRejection};
 use crate::level::FeatureLevelRange;
 use crate::log::EntryId;
 use crate::raft::{RaftTimings, ScaledClock};
@@ -47,7 +47,7 @@ const DEAD_AFTER: u32 = 3;
 pub struct PeerStatus {
     pub address: String,
     /// A configuration mistake that prevents communication.
-    pub problem: Option<PeerRefusal>,
+    pub problem: Option<PeerCallRejection>,
     /// Why the last connection failed, if it did.
     pub unreachable: Option<String>,
     /// Time since the member's last response.
@@ -92,7 +92,7 @@ pub(crate) struct Shared {
     /// node has not been able to record the commit in its own log yet.
     told_committed: Mutex<Option<EntryId>>,
     /// Set when the group has reported that it does not accept this node as a member. Holds the reason.
-    pub(crate) evicted: watch::Sender<Option<PeerRefusal>>,
+    pub(crate) evicted: watch::Sender<Option<PeerCallRejection>>,
     pub(crate) leader: watch::Sender<Option<u64>>,
     pub(crate) message_limit: usize,
     /// Bytes of snapshots that were sent.
@@ -212,7 +212,7 @@ impl RaftPeers {
     /// A connection to a member, for calls to other services on the member's cluster listener. It is opened on first use, and reopened
     /// after it breaks. Calls fail while the member is unreachable.
     pub fn channel(&self, node: u64) -> Channel {
-        self.shared.connections.channel(node, ConnectionClass::OtherServices)
+        self.shared.connections.channel(node, PeerConnectionClass::OtherServices)
     }
 
     /// Every other member as this node sees it.
@@ -238,7 +238,7 @@ impl RaftPeers {
     }
 
     /// The reason why the group does not accept this node as a member, if the group has reported one.
-    pub fn evicted(&self) -> Option<PeerRefusal> {
+    pub fn evicted(&self) -> Option<PeerCallRejection> {
         self.shared.evicted.borrow().clone()
     }
 
@@ -263,7 +263,7 @@ impl RaftPeers {
         &self.shared.dial.identity
     }
 
-    pub(crate) fn client(&self, node: u64, class: ConnectionClass) -> RaftClient<Channel> {
+    pub(crate) fn client(&self, node: u64, class: PeerConnectionClass) -> RaftClient<Channel> {
         RaftClient::new(self.shared.connections.channel(node, class))
             .max_decoding_message_size(self.shared.message_limit)
             .max_encoding_message_size(self.shared.message_limit)
@@ -276,7 +276,7 @@ impl RaftPeers {
     pub(crate) async fn call(
         &self,
         node: u64,
-        class: ConnectionClass,
+        class: PeerConnectionClass,
         method: Method,
         payload: Bytes,
         limit: Duration,
@@ -313,7 +313,7 @@ impl RaftPeers {
     pub(crate) async fn append(
         &self,
         node: u64,
-        class: ConnectionClass,
+        class: PeerConnectionClass,
         stream: &mut AppendStream,
         payload: Bytes,
     ) -> Result<Bytes, CallError> {
@@ -334,7 +334,7 @@ impl RaftPeers {
     async fn answered(
         &self,
         node: u64,
-        class: ConnectionClass,
+        class: PeerConnectionClass,
         method: Method,
         ask: impl Future<Output = Result<Response<peer::Answer>, Status>>,
         limit: Duration,
@@ -348,7 +348,7 @@ impl RaftPeers {
         };
         let (shared, began) = (&self.shared, Instant::now());
         let answer = match class {
-            ConnectionClass::Append => shared.connections.progress(node, class).unless_stalled(limit, ask).await,
+            PeerConnectionClass::Append => shared.connections.progress(node, class).unless_stalled(limit, ask).await,
             _ => lease::within(limit, ask).await,
         };
         let Ok(answer) = answer else {
@@ -359,7 +359,7 @@ impl RaftPeers {
         shared.connections.answered(node, class);
         if matches!(
             (class, method),
-            (ConnectionClass::Control, Method::Append) | (_, Method::PreVote | Method::Hello)
+            (PeerConnectionClass::Control, Method::Append) | (_, Method::PreVote | Method::Hello)
         ) {
             shared.round_trips.lock().measured(node, began.elapsed(), Instant::now());
         }
@@ -384,11 +384,11 @@ impl Shared {
     }
 
     /// Records the feature levels that `node` has announced. Refuses the node if it does not support the group's level.
-    fn check_levels(&self, node: u64, theirs: FeatureLevelRange) -> Result<(), PeerRefusal> {
+    fn check_levels(&self, node: u64, theirs: FeatureLevelRange) -> Result<(), PeerCallRejection> {
         let level = *self.level.borrow();
         if !theirs.know(level) {
             let FeatureLevelRange { min, max } = theirs;
-            let refusal = PeerRefusal::Level { node, level, min, max };
+            let refusal = PeerCallRejection::Level { node, level, min, max };
             self.refused(node, &refusal);
             return Err(refusal);
         }
@@ -397,7 +397,7 @@ impl Shared {
     }
 
     /// Stores why there is no communication with `node`.
-    pub(super) fn refused(&self, node: u64, refusal: &PeerRefusal) {
+    pub(super) fn refused(&self, node: u64, refusal: &PeerCallRejection) {
         self.dial.refused(node, refusal);
     }
 
@@ -467,7 +467,7 @@ impl Shared {
     }
 
     /// Builds a response to node `to`.
-    pub(crate) fn answer(&self, to: u64, result: Result<Bytes, PeerRefusal>) -> peer::Answer {
+    pub(crate) fn answer(&self, to: u64, result: Result<Bytes, PeerCallRejection>) -> peer::Answer {
         let result = match result {
             Ok(payload) => AnswerResult::Payload(payload),
             Err(refusal) => AnswerResult::Refusal(super::wire::encode(&refusal)),
@@ -515,10 +515,10 @@ impl Shared {
         }
     }
 
-    async fn check_answer(&self, node: u64, sender: Option<peer::Sender>) -> Result<(), PeerRefusal> {
+    async fn check_answer(&self, node: u64, sender: Option<peer::Sender>) -> Result<(), PeerCallRejection> {
         let sender = sender.ok_or_else(|| malformed("an answer without a sender"))?;
         if sender.node != node {
-            return Err(PeerRefusal::OtherNode {
+            return Err(PeerCallRejection::OtherNode {
                 asked: node,
                 is: sender.node,
             });
@@ -527,7 +527,7 @@ impl Shared {
     }
 
     /// Checks the history id and the data folder of a sender. Any new identity of the sender is stored durably before this returns.
-    pub(crate) async fn check_sender(&self, sender: &peer::Sender) -> Result<(), PeerRefusal> {
+    pub(crate) async fn check_sender(&self, sender: &peer::Sender) -> Result<(), PeerCallRejection> {
         let node = sender.node;
         let theirs = match sender.history.len() {
             0 => None,
@@ -536,7 +536,7 @@ impl Shared {
         if let (Some(ours), Some(theirs)) = (*self.history.read(), theirs)
             && ours != theirs
         {
-            return Err(PeerRefusal::OtherHistory { node, ours, theirs });
+            return Err(PeerCallRejection::OtherHistory { node, ours, theirs });
         }
         let instance = Instance {
             folder: Uuid::from_bytes(sixteen(&sender.folder)?),
@@ -572,10 +572,10 @@ pub(crate) fn levels_of(sender: &peer::Sender) -> FeatureLevelRange {
     })
 }
 
-pub(crate) fn malformed(reason: &str) -> PeerRefusal {
-    PeerRefusal::Malformed { reason: reason.to_owned() }
+pub(crate) fn malformed(reason: &str) -> PeerCallRejection {
+    PeerCallRejection::Malformed { reason: reason.to_owned() }
 }
 
-pub(crate) fn sixteen(bytes: &[u8]) -> Result<[u8; 16], PeerRefusal> {
+pub(crate) fn sixteen(bytes: &[u8]) -> Result<[u8; 16], PeerCallRejection> {
     bytes.try_into().map_err(|_| malformed("an id that does not have 16 bytes"))
 }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 /// Why a call was refused. `Display` is written for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "refusal", rename_all = "snake_case")]
-pub enum PeerRefusal {
+pub enum PeerCallRejection {
     /// A different member responds at the configured address of a member.
     #[error("at the address of node {asked} node {is} answers: correct the address of node {asked} in the list of members")]
     OtherNode { asked: u64, is: u64 },
@@ -103,7 +103,7 @@ pub enum PeerRefusal {
     Malformed { reason: String },
 }
 
-impl PeerRefusal {
+impl PeerCallRejection {
     /// Whether the cause is temporary and needs no action.
     pub fn is_transient(&self) -> bool {
         match self {

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use ursa_state::HistoryId;
 
-use super::{PeerRefusal, RaftPeers};
+use super::{PeerCallRejection, RaftPeers};
 
 /// The members of the Raft group, as far as this node knows.
 #[derive(Debug)]
@@ -60,12 +60,12 @@ impl Roster {
     /// Checks whether `node` is a member.
     ///
     /// # Errors
-    /// [`PeerRefusal::NotMember`], [`PeerRefusal::HasLeft`].
-    pub(crate) fn check(&self, node: u64) -> Result<(), PeerRefusal> {
+    /// [`PeerCallRejection::NotMember`], [`PeerCallRejection::HasLeft`].
+    pub(crate) fn check(&self, node: u64) -> Result<(), PeerCallRejection> {
         let state = self.state.read();
         if state.left.contains(&node) && !state.effective.contains(&node) {
             let history = state.history;
-            return Err(PeerRefusal::HasLeft { node, history });
+            return Err(PeerCallRejection::HasLeft { node, history });
         }
         // A node that has left may still be in the configuration, and may still report itself as a member.
         let is_trusted = |id: &u64| !state.is_left_unknown || state.effective.contains(id);
@@ -73,7 +73,7 @@ impl Roster {
         if (self.configured.contains(&node) && is_trusted(&node)) || state.effective.contains(&node) || told() {
             Ok(())
         } else {
-            Err(PeerRefusal::NotMember { node, here: self.node })
+            Err(PeerCallRejection::NotMember { node, here: self.node })
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
     fn only_configured_stored_and_reported_nodes_are_members() {
         let roster = Roster::new(1, set(&[1, 2]));
         assert_eq!(roster.check(2), Ok(()));
-        let stranger = Err(PeerRefusal::NotMember { node: 4, here: 1 });
+        let stranger = Err(PeerCallRejection::NotMember { node: 4, here: 1 });
         assert_eq!(roster.check(4), stranger);
         roster.set_effective(set(&[1, 2, 4]));
         assert_eq!(roster.check(4), Ok(()));
@@ -178,7 +178,7 @@ mod tests {
         roster.set_left(set(&[3]), HistoryId(7));
         assert_eq!((roster.check(3), roster.has_left(3)), (Ok(()), false), "said, but not done yet");
         roster.set_effective(set(&[1, 2]));
-        let left = PeerRefusal::HasLeft {
+        let left = PeerCallRejection::HasLeft {
             node: 3,
             history: HistoryId(7),
         };

@@ -1,6 +1,6 @@
 //! The listener for the other members.
 //!
-//! Every request needs a certificate of this cluster that names a node. Handlers find that node as [`PeerNode`] in the request's
+//! Every request needs a certificate of this cluster that names a node. Handlers find that node as [`AuthenticatedPeer`] in the request's
 //! extensions. The listener also serves gRPC services that are not part of the store. Only members can call those services, and their
 //! streams end when the member leaves the group. The store's own handlers check the membership themselves, so that they can return the
 //! reason for a rejection.
@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, StreamBody};
 use ursa_runtime::serve::{ConnectionInfo, ListenerLimits};
 
 use super::tls::Identity;
-use super::{PeerRefusal, RaftPeers};
+use super::{PeerCallRejection, RaftPeers};
 
 /// Maximum number of concurrent streams per connection, for appends, forwarded proposals and other services.
 const MAX_STREAMS: u32 = 4096;
@@ -28,7 +28,7 @@ const DRAIN: Duration = Duration::from_millis(500);
 
 /// The calling node, from its certificate. It is an extension of each request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerNode {
+pub struct AuthenticatedPeer {
     pub id: u64,
 }
 
@@ -53,8 +53,8 @@ pub(crate) fn identified(ours: Router, others: Router, peers: &RaftPeers) -> Rou
 }
 
 async fn members_only(State(peers): State<RaftPeers>, request: Request, next: Next) -> Response {
-    // The `identify` middleware runs before this one, and inserts the `PeerNode` extension.
-    let Some(PeerNode { id }) = request.extensions().get::<PeerNode>().copied() else {
+    // The `identify` middleware runs before this one, and inserts the `AuthenticatedPeer` extension.
+    let Some(AuthenticatedPeer { id }) = request.extensions().get::<AuthenticatedPeer>().copied() else {
         return refused(UNAUTHENTICATED, "");
     };
     match peers.shared.roster.check(id) {
@@ -78,7 +78,7 @@ fn while_member(body: Body, peers: RaftPeers, id: u64) -> Body {
 }
 
 /// Returns when `id` is no longer a member.
-async fn left(peers: RaftPeers, id: u64) -> PeerRefusal {
+async fn left(peers: RaftPeers, id: u64) -> PeerCallRejection {
     let mut others = peers.watch_others();
     loop {
         others.mark_unchanged();
@@ -98,7 +98,7 @@ async fn identify(State(identity): State<Arc<Identity>>, mut request: Request, n
         .and_then(|peer| peer.tls.as_ref()?.certificates.first());
     match leaf.map(|leaf| identity.member(leaf)) {
         Some(Ok(id)) => {
-            request.extensions_mut().insert(PeerNode { id });
+            request.extensions_mut().insert(AuthenticatedPeer { id });
             next.run(request).await
         }
         // The TLS handshake requires a member's certificate. So this happens only if the routes were mounted on another listener by

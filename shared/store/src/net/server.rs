@@ -20,7 +20,7 @@ use super::receiving::Receiving;
 use super::wire::{
     self, BarrierCall, Hello, HelloAnswer, IfCurrent, IfCurrentHead, ProposeHead, Proposed, SnapshotAsk, SnapshotHave, SnapshotHead,
 };
-use super::{PeerNode, PeerRefusal, RaftPeers};
+use super::{AuthenticatedPeer, PeerCallRejection, RaftPeers};
 use crate::codec::RaftProposal;
 use crate::level::FeatureLevelRange;
 use crate::raft::answers;
@@ -64,34 +64,34 @@ impl Service {
     }
 
     /// Checks a call. Any new identity of its sender is stored durably before this returns.
-    async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, PeerRefusal> {
+    async fn check(&self, certified: Option<AuthenticatedPeer>, call: &Call, needs: Needs) -> Result<Store, PeerCallRejection> {
         let shared = &self.peers.shared;
         let sender = call.from.as_ref().ok_or_else(|| malformed("a call without a sender"))?;
         // This error should not occur, because the listener's middleware has already rejected calls without a certificate.
         let is = certified.ok_or_else(|| malformed("a call without a certificate"))?.id;
         if is != sender.node {
-            return Err(PeerRefusal::OtherCertificate { says: sender.node, is });
+            return Err(PeerCallRejection::OtherCertificate { says: sender.node, is });
         }
         if needs != Needs::AdmittedOnly {
             shared.roster.check(is)?;
         }
         if call.to != shared.node {
-            return Err(PeerRefusal::OtherNode {
+            return Err(PeerCallRejection::OtherNode {
                 asked: call.to,
                 is: shared.node,
             });
         }
         if sender.node == shared.node {
-            return Err(PeerRefusal::Doubled { node: shared.node });
+            return Err(PeerCallRejection::Doubled { node: shared.node });
         }
         if needs != Needs::AdmittedOnly {
             shared.check_sender(sender).await?;
         }
         shared.check_known_as(call).await?;
         if needs != Needs::Nothing && !shared.admitted.load(Ordering::Acquire) {
-            return Err(PeerRefusal::NotReady { node: shared.node });
+            return Err(PeerCallRejection::NotReady { node: shared.node });
         }
-        let stopped = PeerRefusal::Stopped { node: shared.node };
+        let stopped = PeerCallRejection::Stopped { node: shared.node };
         let store = self.store.upgrade().map(Store::from).ok_or_else(|| stopped.clone())?;
         if store.why_stopped().is_some() {
             return Err(stopped);
@@ -102,16 +102,16 @@ impl Service {
     async fn serve<W, F>(&self, request: Request<Call>, needs: Needs, work: W) -> Result<Response<Answer>, Status>
     where
         W: FnOnce(Store, Bytes) -> F + Send,
-        F: Future<Output = Result<Bytes, PeerRefusal>> + Send,
+        F: Future<Output = Result<Bytes, PeerCallRejection>> + Send,
     {
-        let certified = request.extensions().get::<PeerNode>().copied();
+        let certified = request.extensions().get::<AuthenticatedPeer>().copied();
         Ok(Response::new(self.answer(certified, request.into_inner(), needs, work).await))
     }
 
-    async fn answer<W, F>(&self, certified: Option<PeerNode>, call: Call, needs: Needs, work: W) -> Answer
+    async fn answer<W, F>(&self, certified: Option<AuthenticatedPeer>, call: Call, needs: Needs, work: W) -> Answer
     where
         W: FnOnce(Store, Bytes) -> F + Send,
-        F: Future<Output = Result<Bytes, PeerRefusal>> + Send,
+        F: Future<Output = Result<Bytes, PeerCallRejection>> + Send,
     {
         let result = match self.check(certified, &call, needs).await {
             Ok(store) => work(store, call.payload).await,
@@ -124,7 +124,7 @@ impl Service {
         self.peers.shared.answer(to, result)
     }
 
-    async fn take_entries(&self, certified: Option<PeerNode>, call: Call) -> Answer {
+    async fn take_entries(&self, certified: Option<AuthenticatedPeer>, call: Call) -> Answer {
         let peers = self.peers.clone();
         self.receiving.forget();
         self.answer(certified, call, Needs::AdmittedMember, |store, payload| async move {
@@ -134,8 +134,8 @@ impl Service {
         .await
     }
 
-    async fn install(&self, request: Request<Streaming<Chunk>>) -> Result<Bytes, PeerRefusal> {
-        let certified = request.extensions().get::<PeerNode>().copied();
+    async fn install(&self, request: Request<Streaming<Chunk>>) -> Result<Bytes, PeerCallRejection> {
+        let certified = request.extensions().get::<AuthenticatedPeer>().copied();
         let mut chunks = request.into_inner();
         let first = chunks.message().await.map_err(|status| malformed(status.message()))?;
         let first = first.ok_or_else(|| malformed("an empty snapshot stream"))?;
@@ -143,7 +143,7 @@ impl Service {
         let store = self.check(certified, &head, Needs::AdmittedMember).await?;
         if let Some(reason) = self.peers.shared.disks.own() {
             let node = self.peers.shared.node;
-            return Err(PeerRefusal::DiskRefuses { node, reason });
+            return Err(PeerCallRejection::DiskRefuses { node, reason });
         }
         let head: SnapshotHead = wire::decode(&head.payload)?;
         let inner = store.inner();
@@ -160,7 +160,7 @@ impl RaftService for Service {
     type AppendsStream = BoxStream<'static, Result<Answer, Status>>;
 
     async fn append(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        let certified = request.extensions().get::<PeerNode>().copied();
+        let certified = request.extensions().get::<AuthenticatedPeer>().copied();
         Ok(Response::new(self.take_entries(certified, request.into_inner()).await))
     }
 
@@ -169,7 +169,7 @@ impl RaftService for Service {
         if self.peers.shared.faults.knows_no_append_streams.load(Ordering::Acquire) {
             return Err(Status::unimplemented(""));
         }
-        let certified = request.extensions().get::<PeerNode>().copied();
+        let certified = request.extensions().get::<AuthenticatedPeer>().copied();
         let begin = (self.clone(), request.into_inner());
         let answers = futures::stream::try_unfold(begin, move |(service, mut calls)| async move {
             let call = tokio::select! {
@@ -307,7 +307,11 @@ impl RaftService for Service {
     }
 
     async fn snapshot(&self, request: Request<Streaming<Chunk>>) -> Result<Response<Answer>, Status> {
-        let to = request.extensions().get::<PeerNode>().map(|node| node.id).unwrap_or_default();
+        let to = request
+            .extensions()
+            .get::<AuthenticatedPeer>()
+            .map(|node| node.id)
+            .unwrap_or_default();
         let result = self.install(request).await;
         if let Err(refusal) = &result {
             tracing::warn!(%refusal, "a snapshot was refused");

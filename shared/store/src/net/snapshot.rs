@@ -14,7 +14,7 @@ use ursa_proto::peer::{Call, Chunk};
 use ursa_runtime::heartbeat::Ticker;
 use ursa_runtime::{CancellationToken, heartbeat};
 
-use super::ConnectionClass;
+use super::PeerConnectionClass;
 use super::call::{CallError, Method, call_error};
 use super::peers::RaftPeers;
 use super::wire::{self, SnapshotAsk, SnapshotHave};
@@ -116,7 +116,7 @@ pub(crate) async fn id(disk: &Arc<dyn FileSystem>, file: &Arc<dyn DiskFile>, siz
 /// See [`CallError`].
 pub(crate) async fn arrived(peers: &RaftPeers, node: u64, id: &str, size: u64) -> Result<u64, CallError> {
     let ask = wire::encode(&SnapshotAsk { id: id.to_owned(), size });
-    match peers.call(node, ConnectionClass::Snapshots, Method::SnapshotAt, ask, ASK).await {
+    match peers.call(node, PeerConnectionClass::Snapshots, Method::SnapshotAt, ask, ASK).await {
         Ok(answer) => {
             let have: SnapshotHave = wire::decode(&answer).map_err(CallError::InvalidResponse)?;
             Ok(if have.offset < size { have.offset } else { 0 })
@@ -161,12 +161,15 @@ pub(crate) async fn send(
             return super::transport::stream(&**transport, node, chunks).await;
         }
         #[cfg_attr(not(any(test, debug_assertions)), expect(unused_mut, reason = "for faults"))]
-        let mut answer = peers.client(node, ConnectionClass::Snapshots).snapshot(Request::new(chunks)).await;
+        let mut answer = peers
+            .client(node, PeerConnectionClass::Snapshots)
+            .snapshot(Request::new(chunks))
+            .await;
         #[cfg(any(test, debug_assertions))]
         peers.shared.faults.answer(node, Method::Append, &mut answer).await;
         answer
     };
-    let progress = peers.shared.connections.progress(node, ConnectionClass::Snapshots);
+    let progress = peers.shared.connections.progress(node, PeerConnectionClass::Snapshots);
     match progress.unless_stalled(limit, ask).await {
         Ok(Ok(answer)) => peers.shared.hear(node, answer.into_inner()).await,
         Ok(Err(status)) => Err(call_error(&status)),

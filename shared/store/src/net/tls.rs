@@ -22,8 +22,8 @@ use rustls::{
 use tokio::sync::watch;
 use ursa_pki::node::{self, NodeIdentity};
 
-use super::PeerRefusal;
-use crate::error::OpenError;
+use super::PeerCallRejection;
+use crate::error::StoreOpenError;
 
 /// gRPC uses HTTP/2 only.
 const ALPN: &[u8] = b"h2";
@@ -44,7 +44,7 @@ impl NodeTls {
     ///
     /// # Errors
     /// The certificates are invalid, or belong to another node.
-    pub fn check(self, node_id: u64) -> Result<(), OpenError> {
+    pub fn check(self, node_id: u64) -> Result<(), StoreOpenError> {
         Identity::new(node_id, watch::channel(Arc::new(self)).1).map(drop)
     }
 }
@@ -113,28 +113,30 @@ fn load(from: Arc<NodeTls>) -> Result<(NodeIdentity, Loaded), String> {
     Ok((node, loaded))
 }
 
-fn foreign(reason: impl fmt::Display) -> PeerRefusal {
-    PeerRefusal::ForeignCertificate {
+fn foreign(reason: impl fmt::Display) -> PeerCallRejection {
+    PeerCallRejection::ForeignCertificate {
         reason: reason.to_string(),
     }
 }
 
-fn refused(refusal: PeerRefusal) -> Error {
+fn refused(refusal: PeerCallRejection) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(refusal))))
 }
 
 /// Why a handshake failed, if the reason was a certificate.
-pub(crate) fn refusal_of(error: &std::io::Error) -> Option<PeerRefusal> {
+pub(crate) fn refusal_of(error: &std::io::Error) -> Option<PeerCallRejection> {
     match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(CertificateError::Other(OtherError(inner))) => {
-            Some(inner.downcast_ref::<PeerRefusal>().cloned().unwrap_or_else(|| foreign(inner)))
+            Some(inner.downcast_ref::<PeerCallRejection>().cloned().unwrap_or_else(|| foreign(inner)))
         }
-        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => Some(PeerRefusal::Expired {
-            whose: "the other side".to_owned(),
-        }),
+        Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
+            Some(PeerCallRejection::Expired {
+                whose: "the other side".to_owned(),
+            })
+        }
         Error::InvalidCertificate(error) => Some(foreign(format_args!("{error:?}"))),
         // The other side refused this node's certificate.
-        Error::AlertReceived(AlertDescription::CertificateExpired) => Some(PeerRefusal::Expired {
+        Error::AlertReceived(AlertDescription::CertificateExpired) => Some(PeerCallRejection::Expired {
             whose: "this node".to_owned(),
         }),
         Error::AlertReceived(alert) => Some(foreign(format_args!("the other side says {alert:?}"))),
@@ -147,11 +149,11 @@ impl Identity {
     ///
     /// # Errors
     /// The certificates are invalid, or belong to another node.
-    pub(crate) fn new(node_id: u64, source: watch::Receiver<Arc<NodeTls>>) -> Result<Self, OpenError> {
+    pub(crate) fn new(node_id: u64, source: watch::Receiver<Arc<NodeTls>>) -> Result<Self, StoreOpenError> {
         let from = source.borrow().clone();
-        let (node, loaded) = load(from).map_err(|reason| OpenError::Certificate { reason })?;
+        let (node, loaded) = load(from).map_err(|reason| StoreOpenError::Certificate { reason })?;
         if node.id != node_id {
-            return Err(OpenError::Certificate {
+            return Err(StoreOpenError::Certificate {
                 reason: format!("it is node {}'s, this is node {node_id}", node.id),
             });
         }
@@ -198,7 +200,7 @@ impl Identity {
     ///
     /// # Errors
     /// The certificate names no node of this cluster.
-    pub(crate) fn member(&self, certificate: &CertificateDer<'_>) -> Result<u64, PeerRefusal> {
+    pub(crate) fn member(&self, certificate: &CertificateDer<'_>) -> Result<u64, PeerCallRejection> {
         let named = node::identity_of(certificate).map_err(foreign)?;
         if named.cluster != self.node.cluster {
             return Err(foreign(format_args!(
@@ -344,7 +346,7 @@ impl ServerCertVerifier for Server {
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.identity.current().roots, chain, now, algorithms)?;
         let is = self.identity.member(leaf).map_err(refused)?;
         if is != self.node {
-            return Err(refused(PeerRefusal::OtherNode { asked: self.node, is }));
+            return Err(refused(PeerCallRejection::OtherNode { asked: self.node, is }));
         }
         Ok(ServerCertVerified::assertion())
     }

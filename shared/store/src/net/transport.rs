@@ -15,7 +15,7 @@ use ursa_proto::peer::Answer;
 use ursa_proto::peer::raft_server::RaftServer;
 use ursa_runtime::CancellationToken;
 
-use super::PeerNode;
+use super::AuthenticatedPeer;
 use super::call::Method;
 use super::server::Service;
 use crate::Store;
@@ -111,7 +111,7 @@ impl PeerListener {
         let request = http::Request::post(format!("/{}/{method}", RaftServer::<Service>::NAME))
             .header(http::header::CONTENT_TYPE, "application/grpc")
             .header(http::header::TE, "trailers")
-            .extension(PeerNode { id: from })
+            .extension(AuthenticatedPeer { id: from })
             .body(Body::from(body.freeze()))
             .map_err(|error| broken(&error))?;
         let response = self.routes.clone().oneshot(request).await.map_err(|error| broken(&error))?;

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use ursa_state::ApplyOutcome;
 
-use super::PeerRefusal;
+use super::PeerCallRejection;
 use super::acked::AckedIndex;
 use crate::log::{EntryId, PersistedVote};
 
@@ -221,8 +221,8 @@ impl Hello {
     /// configuration of `node`.
     ///
     /// # Errors
-    /// [`PeerRefusal::OtherMembers`], from the point of view of the node that sent this hello.
-    pub(crate) fn agrees(&self, node: u64, theirs: &BTreeMap<u64, String>) -> Result<(), PeerRefusal> {
+    /// [`PeerCallRejection::OtherMembers`], from the point of view of the node that sent this hello.
+    pub(crate) fn agrees(&self, node: u64, theirs: &BTreeMap<u64, String>) -> Result<(), PeerCallRejection> {
         if self.members == *theirs {
             return Ok(());
         }
@@ -230,7 +230,7 @@ impl Hello {
             let list: Vec<String> = members.iter().map(|(id, address)| format!("{id}={address}")).collect();
             list.join(" ")
         };
-        Err(PeerRefusal::OtherMembers {
+        Err(PeerCallRejection::OtherMembers {
             node,
             ours: list(&self.members),
             theirs: list(theirs),
@@ -263,8 +263,8 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     bytes.into()
 }
 
-fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
-    PeerRefusal::Malformed {
+fn malformed(reason: impl std::fmt::Display) -> PeerCallRejection {
+    PeerCallRejection::Malformed {
         reason: reason.to_string(),
     }
 }
@@ -272,8 +272,8 @@ fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
 /// Reverses [`encode`].
 ///
 /// # Errors
-/// [`PeerRefusal::Malformed`].
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerRefusal> {
+/// [`PeerCallRejection::Malformed`].
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PeerCallRejection> {
     match bytes {
         [VERSION, json @ ..] => serde_json::from_slice(json).map_err(malformed),
         [version, ..] => Err(malformed(format_args!("version {version} of the encoding, known is {VERSION}"))),
@@ -295,8 +295,8 @@ pub(crate) fn encode_with(head: &impl Serialize, rest: &[u8]) -> Bytes {
 /// Reverses [`encode_with`].
 ///
 /// # Errors
-/// [`PeerRefusal::Malformed`].
-pub(crate) fn decode_with<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), PeerRefusal> {
+/// [`PeerCallRejection::Malformed`].
+pub(crate) fn decode_with<T: DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), PeerCallRejection> {
     let (version, after) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
     if *version != VERSION {
         return Err(malformed(format_args!("version {version} of the encoding, known is {VERSION}")));
@@ -325,8 +325,8 @@ pub(crate) fn encode_entries<'a>(entries: impl ExactSizeIterator<Item = (EntryId
 /// Reverses [`encode_entries`].
 ///
 /// # Errors
-/// [`PeerRefusal::Malformed`].
-pub(crate) fn decode_entries(bytes: &[u8]) -> Result<Vec<(EntryId, &[u8])>, PeerRefusal> {
+/// [`PeerCallRejection::Malformed`].
+pub(crate) fn decode_entries(bytes: &[u8]) -> Result<Vec<(EntryId, &[u8])>, PeerCallRejection> {
     let short = || malformed("the entries are cut short");
     let (count, mut rest) = bytes.split_first_chunk().ok_or_else(short)?;
     let count = u32::from_le_bytes(*count);
@@ -466,11 +466,11 @@ mod tests {
         let members = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         golden(Hello { members }, r#"{"members":{"1":"a:1","2":"b:1"}}"#);
         golden(
-            PeerRefusal::OtherNode { asked: 1, is: 2 },
+            PeerCallRejection::OtherNode { asked: 1, is: 2 },
             r#"{"refusal":"other_node","asked":1,"is":2}"#,
         );
         golden(
-            PeerRefusal::Introduce { node: 1, known: None },
+            PeerCallRejection::Introduce { node: 1, known: None },
             r#"{"refusal":"introduce","node":1,"known":null}"#,
         );
     }

@@ -10,19 +10,19 @@ use super::machine::to_meta;
 use super::{Entry, Raft, TypeConfig, entry_id, from_vote, log_id, to_vote};
 use crate::defects::{self, InjectedDefect};
 use crate::disk;
-use crate::log::LogItem;
-use crate::net::PeerRefusal;
+use crate::log::WalEntry;
+use crate::net::PeerCallRejection;
 use crate::net::peers::Shared;
 use crate::net::wire::{self, AppendHead, Appended, Installed, Transfer, Transferred, VoteCall, Voted};
 use crate::snapshot::RaftSnapshot;
 use crate::store::Store;
 
-fn stopped(raft: &Raft) -> PeerRefusal {
-    PeerRefusal::Stopped { node: *raft.node_id() }
+fn stopped(raft: &Raft) -> PeerCallRejection {
+    PeerCallRejection::Stopped { node: *raft.node_id() }
 }
 
-fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
-    PeerRefusal::Malformed {
+fn malformed(reason: impl std::fmt::Display) -> PeerCallRejection {
+    PeerCallRejection::Malformed {
         reason: reason.to_string(),
     }
 }
@@ -32,13 +32,13 @@ fn malformed(reason: impl std::fmt::Display) -> PeerRefusal {
 ///
 /// If `closed` is set, the disk has no space for log entries, and this function rejects an append that carries entries. Otherwise the
 /// entries would wait for disk space inside the Raft core, and block the votes that are queued behind them.
-pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, PeerRefusal> {
+pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, PeerCallRejection> {
     let raft = &store.inner().raft;
     let (head, rest) = wire::decode_with::<AppendHead>(payload)?;
     let entries = wire::decode_entries(&rest)?;
     if let (Some(reason), false) = (closed, entries.is_empty()) {
         let node = *raft.node_id();
-        return Err(PeerRefusal::DiskRefuses { node, reason });
+        return Err(PeerCallRejection::DiskRefuses { node, reason });
     }
     let entries = entries
         .into_iter()
@@ -74,7 +74,7 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
 }
 
 /// Answers a vote request, or with `pre` a pre-vote request.
-pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Bytes, PeerRefusal> {
+pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Bytes, PeerCallRejection> {
     let call: VoteCall = wire::decode(payload)?;
     let mut request = VoteRequest::<TypeConfig>::new(to_vote(call.vote), call.last.map(log_id));
     request.leadership_transfer = call.transfer;
@@ -97,7 +97,7 @@ pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Byte
 
 /// Handles a leadership transfer. This node takes over if it is the target. Otherwise it drops the leader's lease, so that it can vote for
 /// the target.
-pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, PeerRefusal> {
+pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, PeerCallRejection> {
     let call: Transfer = wire::decode(payload)?;
     let request = TransferLeaderRequest::new(to_vote(call.from), call.to, call.last.map(log_id));
     let answer = raft.handle_transfer_leader(request).await.map_err(|_| stopped(raft))?;
@@ -115,7 +115,7 @@ pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, Peer
 }
 
 /// Checks a received snapshot and installs it.
-pub(crate) async fn install(raft: &Raft, vote: crate::log::PersistedVote, snapshot: RaftSnapshot) -> Result<Bytes, PeerRefusal> {
+pub(crate) async fn install(raft: &Raft, vote: crate::log::PersistedVote, snapshot: RaftSnapshot) -> Result<Bytes, PeerCallRejection> {
     let checked: Arc<RaftSnapshot> = Arc::new(snapshot.clone());
     let meta = disk::run(&*snapshot.disk, move || Ok(checked.check()?)).await.map_err(malformed)?;
     let meta = to_meta(&meta).map_err(malformed)?;

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use crate::disk::{self, DiskFile, FileSystem};
-use crate::error::OpenError;
+use crate::error::StoreOpenError;
 use crate::log::{EntryId, LogState, PersistedVote};
 
 const NAME: &str = "confirmed";
@@ -123,13 +123,13 @@ impl Confirmed {
     /// Checks the log against the `confirmed` file in `folder`, and updates that file. Blocks on the disk.
     ///
     /// # Errors
-    /// [`OpenError::Shortened`] if the log lacks entries or a vote that the `confirmed` file records. Another error if that file cannot be
+    /// [`StoreOpenError::Shortened`] if the log lacks entries or a vote that the `confirmed` file records. Another error if that file cannot be
     /// read or written.
-    pub(crate) fn open(disk: &dyn FileSystem, folder: &Path, log: &LogState) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: &dyn FileSystem, folder: &Path, log: &LogState) -> Result<Self, StoreOpenError> {
         let path = folder.join(NAME);
         let io = |action| {
             let path = path.clone();
-            move |source| OpenError::Io { action, path, source }
+            move |source| StoreOpenError::Io { action, path, source }
         };
         let (file, new) = match disk.open(&path) {
             Ok(file) => (file, false),
@@ -140,7 +140,7 @@ impl Confirmed {
         let slots = SLOTS.iter().filter_map(|at| Note::decode(bytes.get(usize::try_from(*at).ok()?..)?));
         let before = slots.max_by_key(|note| note.number).unwrap_or_default();
         if let Some(lacking) = before.lacking(log) {
-            return Err(OpenError::Shortened {
+            return Err(StoreOpenError::Shortened {
                 dir: folder.to_owned(),
                 log: folder.join("log"),
                 lacking,
@@ -166,11 +166,11 @@ impl Confirmed {
     ///
     /// # Errors
     /// After an error, the file still exists, or may reappear after a power loss.
-    pub(crate) fn forget(disk: &dyn FileSystem, folder: &Path) -> Result<(), OpenError> {
+    pub(crate) fn forget(disk: &dyn FileSystem, folder: &Path) -> Result<(), StoreOpenError> {
         let path = folder.join(NAME);
         let removed = disk.remove(&path).and_then(|()| disk.sync_dir(folder));
         let action = "remove";
-        removed.map_err(|source| OpenError::Io { action, path, source })
+        removed.map_err(|source| StoreOpenError::Io { action, path, source })
     }
 
     fn change(&self, change: impl FnOnce(&mut Note)) -> io::Result<()> {
@@ -272,7 +272,7 @@ mod tests {
         }
     }
 
-    fn open(disk: &SimDisk, log: &LogState) -> Result<Confirmed, OpenError> {
+    fn open(disk: &SimDisk, log: &LogState) -> Result<Confirmed, StoreOpenError> {
         disk.create_dir(DIR.as_ref()).unwrap();
         Confirmed::open(disk, DIR.as_ref(), log)
     }

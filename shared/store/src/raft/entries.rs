@@ -109,7 +109,7 @@ impl RaftLogStorage<TypeConfig> for Entries {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let last = entries.last().map(|entry| entry_id(&entry.log_id));
         let (confirmed, epoch) = (self.confirmed.clone(), self.confirmed.epoch());
-        let done = move |result: Result<(), crate::log::LogFailure>| {
+        let done = move |result: Result<(), crate::log::WalFailure>| {
             if let (Ok(()), Some(last)) = (&result, last) {
                 confirmed.has(epoch, last);
             }

@@ -20,7 +20,7 @@ use ursa_state::{StoreCommand, StoreState, StoreView};
 
 use super::snapshot_policy::{SnapshotPolicy, SnapshotRequests};
 use super::{TypeConfig, entry_id, from_stored, log_id, to_stored};
-use crate::codec::StoredMembers;
+use crate::codec::StoredRaftMembers;
 #[cfg(feature = "defects")]
 use crate::defects::{self, InjectedDefect};
 use crate::disk;
@@ -184,7 +184,7 @@ impl Machine {
     }
 
     /// The members in the newest snapshot.
-    pub(crate) fn stored_members(&self) -> StoredMembers {
+    pub(crate) fn stored_members(&self) -> StoredRaftMembers {
         from_stored(&self.members)
     }
 

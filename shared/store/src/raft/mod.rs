@@ -31,8 +31,8 @@ pub use runtime::RaftRuntime;
 pub(crate) use scaled_clock::ScaledClock;
 pub(crate) use snapshot_policy::SnapshotRequests;
 
-use crate::codec::{EntryPayload, MemberAddress, RaftMembers, RaftProposal, StoredMembers};
-use crate::log::{EntryId, LogItem, PersistedVote};
+use crate::codec::{EntryPayload, MemberAddress, RaftMembers, RaftProposal, StoredRaftMembers};
+use crate::log::{EntryId, PersistedVote, WalEntry};
 use crate::net::RaftPeers;
 
 openraft::declare_raft_types!(
@@ -103,15 +103,15 @@ fn from_membership(membership: &Membership) -> RaftMembers {
     }
 }
 
-fn to_stored(stored: &StoredMembers) -> Result<StoredMembershipOf<TypeConfig>, String> {
+fn to_stored(stored: &StoredRaftMembers) -> Result<StoredMembershipOf<TypeConfig>, String> {
     Ok(StoredMembershipOf::<TypeConfig>::new(
         stored.since.map(log_id),
         to_membership(&stored.members)?,
     ))
 }
 
-fn from_stored(stored: &StoredMembershipOf<TypeConfig>) -> StoredMembers {
-    StoredMembers {
+fn from_stored(stored: &StoredMembershipOf<TypeConfig>) -> StoredRaftMembers {
+    StoredRaftMembers {
         since: stored.log_id().as_ref().map(entry_id),
         members: from_membership(stored.membership()),
     }
@@ -134,7 +134,7 @@ pub(crate) fn payload(entry: &Entry) -> EntryPayload {
     }
 }
 
-impl LogItem for Entry {
+impl WalEntry for Entry {
     fn id(&self) -> EntryId {
         entry_id(&self.log_id)
     }

@@ -20,11 +20,11 @@ use serde::de::DeserializeOwned;
 use super::{TypeConfig, entry_id, from_vote, log_id, to_vote};
 use crate::codec::MemberAddress;
 use crate::defects::{self, InjectedDefect};
-use crate::log::LogItem;
+use crate::log::WalEntry;
 use crate::net::append_stream::AppendStream;
 use crate::net::call::{CallError, Method};
 use crate::net::wire::{AppendHead, Appended, Installed, SnapshotHead, Transfer, Transferred, VoteCall, Voted};
-use crate::net::{ConnectionClass, RaftPeers, snapshot, wire};
+use crate::net::{PeerConnectionClass, RaftPeers, snapshot, wire};
 use crate::snapshot::{RaftSnapshot, SnapshotFolder};
 
 /// openraft's network factory. It creates a separate `Connection` for each member and each kind of traffic.
@@ -36,7 +36,7 @@ pub(crate) struct Factory {
 }
 
 impl Factory {
-    fn client(&self, target: u64, peer: &MemberAddress, class: ConnectionClass) -> Connection {
+    fn client(&self, target: u64, peer: &MemberAddress, class: PeerConnectionClass) -> Connection {
         if let Some(peers) = &self.peers {
             peers.learn(target, &peer.address);
         }
@@ -53,15 +53,15 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, peer: &MemberAddress) -> Connection {
-        self.client(target, peer, ConnectionClass::Append)
+        self.client(target, peer, PeerConnectionClass::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, peer: &MemberAddress) -> Connection {
-        self.client(target, peer, ConnectionClass::Control)
+        self.client(target, peer, PeerConnectionClass::Control)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, peer: &MemberAddress) -> Connection {
-        self.client(target, peer, ConnectionClass::Snapshots)
+        self.client(target, peer, PeerConnectionClass::Snapshots)
     }
 }
 
@@ -70,7 +70,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 pub(crate) struct Connection {
     factory: Factory,
     target: u64,
-    class: ConnectionClass,
+    class: PeerConnectionClass,
     /// The stream for appends. Only one append runs at a time.
     stream: AppendStream,
 }
@@ -105,7 +105,7 @@ impl Connection {
     async fn ask<T: DeserializeOwned>(&self, method: Method, action: RPCTypes, payload: Bytes) -> Result<T, RPCError<TypeConfig>> {
         let peers = self.peers()?;
         let answer = peers
-            .call(self.target, ConnectionClass::Control, method, payload, peers.shared.lease())
+            .call(self.target, PeerConnectionClass::Control, method, payload, peers.shared.lease())
             .await;
         self.understood(action, answer)
     }
@@ -166,7 +166,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             shared.lost_sight(self.target, vote, committed).await;
         }
         let answer: Appended = answer?;
-        let sent = request.entries.last().map(LogItem::id);
+        let sent = request.entries.last().map(WalEntry::id);
         let upto = match &answer {
             Appended::Success => sent.or(head.prev),
             Appended::Partial { upto } => *upto,

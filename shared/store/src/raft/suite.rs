@@ -10,16 +10,16 @@ use super::{Confirmed, Entries, Machine, TypeConfig};
 use crate::disk::{FileSystem, RealDisk, SimDisk};
 use crate::folder::DataFolder;
 use crate::level::{FeatureLevelRange, LevelFile};
-use crate::log::{LogOptions, WriteAheadLog};
+use crate::log::{WalOptions, WriteAheadLog};
 use crate::snapshot::SnapshotFolder;
 
 /// Options with small files and almost no cache, so that the suite covers file rollover and reads from disk.
-fn options() -> LogOptions {
-    LogOptions {
+fn options() -> WalOptions {
+    WalOptions {
         segment_bytes: 4096,
         cache_bytes: 256,
         room_bytes: 512,
-        ..LogOptions::default()
+        ..WalOptions::default()
     }
 }
 

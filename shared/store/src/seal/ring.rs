@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::kek::BASE64;
 use super::{DataKey, EncryptionSettings, Error, InvalidKek, KEK_FILE, KeyEncryptionKey, KeyId, RING_FILE};
 use crate::disk::{self, FileSystem};
-use crate::folder::{DataFolder, WeakLock};
+use crate::folder::{DataFolder, WeakDataFolderLock};
 
 /// Format of `keys.json`.
 const FORMAT: u32 = 1;
@@ -49,7 +49,7 @@ pub struct DataKeyRing(Option<Arc<Ring>>);
 struct Ring {
     disk: Arc<dyn FileSystem>,
     path: PathBuf,
-    lock: WeakLock,
+    lock: WeakDataFolderLock,
     kek: KeyEncryptionKey,
     /// Held while `keys.json` is changed. Reading a key does not wait for this lock.
     writing: Mutex<()>,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use ursa_state::{HistoryId, Revision, StoreState};
 
 use super::Error;
-use crate::codec::StoredMembers;
+use crate::codec::StoredRaftMembers;
 use crate::disk::{DiskFile, FileSystem};
 use crate::entry::EntryId;
 use crate::seal::file::Unopened;
@@ -43,7 +43,7 @@ pub struct SnapshotHeader {
     /// Newest entry that the snapshot contains.
     pub last: Option<EntryId>,
     /// Members of the Raft group as of the newest entry in the snapshot.
-    pub members: StoredMembers,
+    pub members: StoredRaftMembers,
     /// The id of the store's revision history. This copy is only for people who inspect the file. The program reads the id from the state
     /// that follows the metadata.
     pub history: HistoryId,

@@ -5,7 +5,7 @@ use ursa_model::{ResourceKey, Timestamp};
 use ursa_state::{Changeset, HistoryId, PutOp, RequestId, StoreCommand, StoreState, WriteOp, WritePrecondition};
 
 use super::*;
-use crate::codec::StoredMembers;
+use crate::codec::StoredRaftMembers;
 use crate::disk::SimDisk;
 use crate::seal::tests::keys;
 
@@ -40,7 +40,7 @@ fn meta(state: &StoreState) -> SnapshotHeader {
     });
     SnapshotHeader {
         last,
-        members: StoredMembers::default(),
+        members: StoredRaftMembers::default(),
         history: state.history_id(),
         revision: state.view().revision(),
     }

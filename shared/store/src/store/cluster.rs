@@ -14,12 +14,12 @@ use tokio::sync::watch;
 use tonic::server::NamedService;
 use ursa_proto::peer::raft_server::RaftServer;
 use ursa_runtime::lease::{self, Deadline};
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_runtime::{CancellationToken, serve};
 use ursa_state::HistoryId;
 
-use super::{FirstStart, Store, StoreConfig};
-use crate::error::{Error, OpenError};
+use super::{FirstStartMode, Store, StoreConfig};
+use crate::error::{Error, StoreOpenError};
 use crate::folder::DataFolder;
 use crate::log::WriteAheadLog;
 use crate::net::disks::Disks;
@@ -39,9 +39,9 @@ const MESSAGE_OVERHEAD: usize = 4 << 20;
 const FAILOVER_LEASES: u32 = 4;
 
 /// Loads this node's TLS identity. Returns `None` in a single-node group.
-pub(super) fn identity(config: &StoreConfig) -> Result<Option<Arc<Identity>>, OpenError> {
+pub(super) fn identity(config: &StoreConfig) -> Result<Option<Arc<Identity>>, StoreOpenError> {
     let Some(cluster) = &config.cluster else { return Ok(None) };
-    let wrong = |reason: String| Err(OpenError::Members { reason });
+    let wrong = |reason: String| Err(StoreOpenError::Members { reason });
     if !cluster.members.contains_key(&config.node_id) {
         return wrong(format!("node {} is not in it", config.node_id));
     }
@@ -108,7 +108,7 @@ impl Store {
         if !peers.shared.admitted.load(Ordering::Acquire) {
             let (peers, members, owner, closing) = (peers.clone(), cluster.members.clone(), tasks.clone(), closing.clone());
             let weak = weak.clone();
-            tasks.spawn("store-admission", OnExit::Ignore, |cancel| {
+            tasks.spawn("store-admission", TaskExitPolicy::Ignore, |cancel| {
                 let work = crate::net::admission::run(weak, peers, members, owner, cancel.clone());
                 crate::background::until(cancel, closing, work)
             });
@@ -133,11 +133,11 @@ impl Store {
             peers.clone(),
         );
         let ending = closing.clone();
-        tasks.spawn("store-roster", OnExit::Ignore, |cancel| {
+        tasks.spawn("store-roster", TaskExitPolicy::Ignore, |cancel| {
             crate::background::until(cancel, ending, super::members::follow(members, views, known))
         });
         let mut metrics = inner.raft.metrics();
-        tasks.spawn("store-recovery", OnExit::Ignore, |cancel| {
+        tasks.spawn("store-recovery", TaskExitPolicy::Ignore, |cancel| {
             let recovery = async move {
                 // Wait until this node has caught up, and then do a linearizable read. Catching up is not enough: if this node was the
                 // leader before its restart, it may have served entries that only the other members had stored. Unlike `wait_recovered`,
@@ -223,13 +223,13 @@ impl Store {
     }
 
     /// Starts a task that serves the other nodes, over TLS 1.3 with cluster certificates on both sides. It serves the store's own calls and
-    /// the routes in `others`. Only members of the group can call `others`, and those requests have a [`crate::PeerNode`] in their
+    /// the routes in `others`. Only members of the group can call `others`, and those requests have a [`crate::AuthenticatedPeer`] in their
     /// extensions. Does nothing in a single-node group.
     pub fn serve_peers(&self, listener: TcpListener, others: Router, tasks: &TaskGroup) {
         let Some(peers) = &self.inner.peers else { return };
         let routes = serve_routes(self.peer_routes(&tasks.cancel_token()), others, peers);
         let (tls, owner) = (peers.identity().server_config(), tasks.clone());
-        tasks.spawn("peers", OnExit::Shutdown, |cancel| {
+        tasks.spawn("peers", TaskExitPolicy::Shutdown, |cancel| {
             serve::https(listener, tls, routes, serve_limits(), owner, cancel)
         });
     }
@@ -354,7 +354,7 @@ impl Store {
     /// Returns the configured members if this node is allowed to create a new Raft group with them.
     pub(crate) fn founders(&self) -> Option<&BTreeMap<u64, String>> {
         let config = &self.inner.config;
-        let cluster = config.cluster.as_ref().filter(|_| config.first_start == FirstStart::Found)?;
+        let cluster = config.cluster.as_ref().filter(|_| config.first_start == FirstStartMode::Found)?;
         Some(&cluster.members)
     }
 

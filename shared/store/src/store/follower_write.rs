@@ -20,7 +20,7 @@ use crate::codec::RaftProposal;
 use crate::defects::{self, InjectedDefect};
 use crate::net::call::{CallError, Method};
 use crate::net::wire::{self, IfCurrent, IfCurrentHead, OnlyAt, Proposed};
-use crate::net::{ConnectionClass, RaftPeers};
+use crate::net::{PeerConnectionClass, RaftPeers};
 
 /// Programs that support this feature level know the call `ProposeIfCurrent`.
 const SINCE_LEVEL: u32 = 2;
@@ -120,6 +120,6 @@ impl Store {
 async fn ask(peers: &RaftPeers, leader: u64, only_at: OnlyAt, proposal: &RaftProposal, wait: Duration) -> Result<IfCurrent, CallError> {
     let wait_ms = millis(wait);
     let payload = wire::encode_with(&IfCurrentHead { wait_ms, only_at }, proposal.encoded());
-    let answer = peers.call(leader, ConnectionClass::Requests, Method::ProposeIfCurrent, payload, wait);
+    let answer = peers.call(leader, PeerConnectionClass::Requests, Method::ProposeIfCurrent, payload, wait);
     wire::decode(&answer.await?).map_err(CallError::InvalidResponse)
 }

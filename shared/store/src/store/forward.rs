@@ -7,7 +7,7 @@ use crate::codec::RaftProposal;
 use crate::net::call::{CallError, Method};
 use crate::net::connections::transfer_time;
 use crate::net::wire::{self, Barrier, BarrierCall, ProposeHead, Proposed};
-use crate::net::{ConnectionClass, RaftPeers};
+use crate::net::{PeerConnectionClass, RaftPeers};
 
 /// How long to wait for the leader before the request is sent through another member. A working leader responds much sooner. Resending is
 /// safe, because a duplicate request takes effect only once.
@@ -56,7 +56,7 @@ pub(super) async fn pass_on(peers: &RaftPeers, route: Route, proposal: &RaftProp
     };
     let payload = wire::encode_with(&head, proposal.encoded());
     let answer = peers
-        .call(route.via, ConnectionClass::Requests, Method::Propose, payload, wait)
+        .call(route.via, PeerConnectionClass::Requests, Method::Propose, payload, wait)
         .await?;
     wire::decode(&answer).map_err(CallError::InvalidResponse)
 }
@@ -68,7 +68,7 @@ pub(super) async fn ask_barrier(peers: &RaftPeers, route: Route, deadline: Deadl
         relay: route.via != route.leader,
     };
     let answer = peers
-        .call(route.via, ConnectionClass::Requests, Method::Barrier, wire::encode(&call), wait)
+        .call(route.via, PeerConnectionClass::Requests, Method::Barrier, wire::encode(&call), wait)
         .await;
     let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::InvalidResponse));
     answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })

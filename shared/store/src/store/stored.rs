@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::StoreConfig;
 use crate::backup;
 use crate::disk::FileSystem;
-use crate::error::OpenError;
+use crate::error::StoreOpenError;
 use crate::folder::DataFolder;
 use crate::level::LevelFile;
 use crate::log::{self, WriteAheadLog};
@@ -45,8 +45,8 @@ pub(crate) enum Opening {
 /// Opens the keys, the log and the snapshots in the data folder, and repairs incomplete writes from a power loss. Blocks on the disk.
 ///
 /// # Errors
-/// See [`OpenError`]. Each message tells the operator what to do.
-pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, opening: Opening) -> Result<Stored, OpenError> {
+/// See [`StoreOpenError`]. Each message tells the operator what to do.
+pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, opening: Opening) -> Result<Stored, StoreOpenError> {
     let (mut folder, lock) = DataFolder::open(disk.clone(), &config.data_dir, config.node_id)?;
     let keys = DataKeyRing::open(&mut folder, config.encryption.as_ref())?;
     let noted = LevelFile::open(disk.clone(), &folder, config.levels())?;
@@ -61,14 +61,14 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, open
     if missing == IfMissing::Create && folder.is_used() {
         // The node has run as a single-node group before, so record in `node.json` that it is already a member of a group.
         let founder = folder.is_founder();
-        folder.formed(founder).map_err(|source| OpenError::Io {
+        folder.formed(founder).map_err(|source| StoreOpenError::Io {
             action: "write",
             path: folder.part("node.json"),
             source,
         })?;
     }
     let guard = lock.map(|lock| Box::new(lock) as log::LogWriterGuard);
-    let sizes = log::LogOptions {
+    let sizes = log::WalOptions {
         cache_bytes: match config.cluster {
             Some(_) => config.log.cache_bytes,
             None => config.log.cache_bytes.min(CACHE_ALONE),
@@ -83,13 +83,13 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, open
     // This is `None` if there is no snapshot, or if the snapshot was made before the first log entry.
     let covered = loaded.as_ref().and_then(|loaded| loaded.meta.last);
     if state.vote.is_none() && (folder.is_used() || covered.is_some() || founder) {
-        return Err(OpenError::LogLost {
+        return Err(StoreOpenError::LogLost {
             dir: config.data_dir.clone(),
             log: folder.part("log"),
         });
     }
     let (confirmed, lacking) = match (Confirmed::open(&**disk, &config.data_dir, &state), opening) {
-        (Err(OpenError::Shortened { lacking, .. }), Opening::Alone) => {
+        (Err(StoreOpenError::Shortened { lacking, .. }), Opening::Alone) => {
             // The `confirmed` file records log entries that are now missing, so hide it by deleting it in an in-memory overlay only. The
             // real file must stay, because the folder belongs to the old Raft group until it gets a new history id.
             let aside = backup::Overlay::new(disk.clone());
@@ -101,14 +101,14 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn FileSystem>, open
     if let Some(purged) = state.purged
         && covered.is_none_or(|covered| covered.index < purged.index)
     {
-        return Err(OpenError::Gap {
+        return Err(StoreOpenError::Gap {
             purged: purged.index,
             damaged: damaged.pop(),
         });
     }
     let snapshots = Arc::new(snapshots);
     let every = config.timings.sane().snapshot_every;
-    let machine = Machine::new(disk.clone(), snapshots.clone(), loaded, noted, every).map_err(OpenError::Start)?;
+    let machine = Machine::new(disk.clone(), snapshots.clone(), loaded, noted, every).map_err(StoreOpenError::Start)?;
     Ok(Stored {
         lacking,
         folder,

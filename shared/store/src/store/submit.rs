@@ -530,13 +530,13 @@ fn retry(error: CallError) -> Retry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PeerRefusal;
+    use crate::PeerCallRejection;
 
     /// A failed call counts as "nothing was changed" only if the other node explicitly refused it. After any other error, the outcome is
     /// unknown.
     #[test]
     fn invalid_response_makes_the_outcome_unknown() {
-        let refusal = PeerRefusal::NotReady { node: 2 };
+        let refusal = PeerCallRejection::NotReady { node: 2 };
         assert!(matches!(retry(CallError::Refused(refusal.clone())), Retry::NotNow(_)));
         let doubtful = [
             CallError::InvalidResponse(refusal),

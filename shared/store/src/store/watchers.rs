@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use ursa_model::Kind;
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{OnExit, TaskGroup};
+use ursa_runtime::tasks::{TaskExitPolicy, TaskGroup};
 use ursa_state::{Revision, StoreView};
 
 use super::Store;
@@ -57,7 +57,7 @@ impl Store {
             drop(watchers);
         };
         let closing = self.inner.closing.clone();
-        tasks.spawn("store-watches", OnExit::Ignore, |cancel| {
+        tasks.spawn("store-watches", TaskExitPolicy::Ignore, |cancel| {
             crate::background::until(cancel, closing, hold)
         });
     }

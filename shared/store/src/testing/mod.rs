@@ -10,10 +10,10 @@ use ursa_runtime::tasks::TaskGroup;
 use ursa_state::{Changeset, RequestId, SnapshotError, StoreState, WriteOp};
 
 pub use crate::disk::SimDisk;
-pub use crate::net::faults::{LinkCut, LinkFaults, SnapshotFault};
+pub use crate::net::faults::{InjectedLinkFault, LinkFaults, SnapshotFault};
 pub use crate::net::transport::{PeerListener, PeerTransport, TransportError};
-use crate::{OpenError, Store, StoreConfig};
-pub use probe::StoreProbe;
+use crate::{Store, StoreConfig, StoreOpenError};
+pub use probe::StoreTestProbe;
 
 /// A feature level that no release has. Its commands have an encoding of their own.
 pub const EXAMPLE_LEVEL: u32 = crate::codec::EXAMPLE;
@@ -31,8 +31,8 @@ pub async fn in_memory(tasks: &TaskGroup) -> Store {
 /// A store on this simulated disk. After [`SimDisk::power_loss`], open it again on the returned disk.
 ///
 /// # Errors
-/// See [`OpenError`].
-pub async fn on_disk(disk: &SimDisk, tasks: &TaskGroup) -> Result<Store, OpenError> {
+/// See [`StoreOpenError`].
+pub async fn on_disk(disk: &SimDisk, tasks: &TaskGroup) -> Result<Store, StoreOpenError> {
     Store::open(StoreConfig::new("/node", 1), Arc::new(disk.clone()), tasks).await
 }
 

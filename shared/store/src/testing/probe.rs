@@ -12,9 +12,9 @@ use crate::{FeatureLevelRange, Store};
 
 /// Reads the private state of a store, and injects faults into its links. The methods about other members panic if the store has none.
 #[derive(Clone, Copy, Debug)]
-pub struct StoreProbe<'a>(pub &'a Store);
+pub struct StoreTestProbe<'a>(pub &'a Store);
 
-impl<'a> StoreProbe<'a> {
+impl<'a> StoreTestProbe<'a> {
     fn shared(self) -> &'a Shared {
         &self.0.peers().expect("the store is a member of a group").shared
     }

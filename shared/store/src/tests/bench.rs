@@ -139,7 +139,7 @@ async fn measure_writes_reads_and_failover_in_a_group_of_three() {
         let leader = group.leader().await;
         let follower = group.store(leader % 3 + 1).clone();
         write(&follower, "a", round).await.unwrap();
-        group.isolate(leader, Some(crate::net::faults::LinkCut::Requests));
+        group.isolate(leader, Some(crate::net::faults::InjectedLinkFault::Requests));
         let start = Instant::now();
         write(&follower, "b", round).await.unwrap();
         gaps.push(start.elapsed());

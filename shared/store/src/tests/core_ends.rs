@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ursa_runtime::tasks::{OnExit, StopReason, TaskGroup};
+use ursa_runtime::tasks::{ProcessStopReason, TaskExitPolicy, TaskGroup};
 use ursa_test_kit::wait;
 
 use super::hooked::{DiskOperation, HookedDisk};
@@ -13,7 +13,7 @@ use crate::disk::{RealDisk, SimDisk};
 use crate::log::PersistedVote;
 use crate::raft::answers;
 use crate::snapshot::RaftSnapshot;
-use crate::{FirstStart, RaftRole, Store, StoreConfig};
+use crate::{FirstStartMode, RaftRole, Store, StoreConfig};
 
 /// openraft reports fatal errors, but not panics. The store must detect a panic by itself.
 #[tokio::test(flavor = "multi_thread")]
@@ -28,7 +28,7 @@ async fn raft_core_panic_stops_an_idle_node() {
     wait::until("the store knows", async || store.why_stopped()).await;
     assert_eq!((store.status().role, store.status().leader), (RaftRole::Stopped, None));
     let reason = wait::until("the node stops", async || match group.nodes[&leader].tasks().stop_reason() {
-        Some(StopReason::Failed { error, .. }) => Some(error),
+        Some(ProcessStopReason::Failed { error, .. }) => Some(error),
         _ => None,
     });
     assert!(reason.await.contains("because of a bug"));
@@ -46,16 +46,17 @@ async fn failed_store_names_the_cause_before_its_watches_close() {
         let store = Store::open(StoreConfig::new("/node", 1), disk, &tasks).await.unwrap();
         store.hold_watches(&tasks);
         for mut views in [store.subscribe(), store.subscribe_to(&[])] {
-            tasks.spawn(
-                "watcher",
-                OnExit::Shutdown,
-                |_| async move { while views.changed().await.is_ok() {} },
-            );
+            tasks.spawn("watcher", TaskExitPolicy::Shutdown, |_| async move {
+                while views.changed().await.is_ok() {}
+            });
         }
         let raft = &store.inner().raft;
         raft.external_request(|_| panic!("a defect, made by a test")).await.unwrap();
         let reason = wait::until("the node stops", async || tasks.stop_reason()).await;
-        assert!(matches!(&reason, StopReason::Failed { task, .. } if task == "store"), "{reason}");
+        assert!(
+            matches!(&reason, ProcessStopReason::Failed { task, .. } if task == "store"),
+            "{reason}"
+        );
         wait::until("the watch closes", async || store.subscribe().has_changed().err()).await;
     }
 }
@@ -86,7 +87,7 @@ async fn snapshot_is_installed_even_if_its_sender_disconnects() {
         Ok(())
     }));
     let mut config = StoreConfig::new(dir.path().join("2"), 2);
-    config.first_start = FirstStart::WaitToBeAdded;
+    config.first_start = FirstStartMode::WaitToBeAdded;
     let store = Store::open(config, disk.clone(), &tasks).await.unwrap();
     let (file, path) = store.inner().snapshots.receiving().unwrap();
     file.write_at(0, &bytes).unwrap();

@@ -8,7 +8,7 @@ use ursa_test_kit::wait;
 use super::{picture, value, write};
 use crate::disk::FileSystem;
 use crate::testing::{SimDisk, on_disk};
-use crate::{FirstStart, OpenError, Store, StoreConfig};
+use crate::{FirstStartMode, Store, StoreConfig, StoreOpenError};
 
 /// Number of times that the store is started for each seed.
 const LIVES: u64 = 4;
@@ -107,7 +107,7 @@ async fn missing_log_fails_startup_instead_of_starting_empty() {
     let content = disk.files(&dir).unwrap()[name].clone();
     disk.damage(&path, Vec::clear).unwrap();
     let error = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
-    assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
+    assert!(matches!(error, StoreOpenError::LogLost { .. }), "{error}");
     for name in disk.list(&dir).unwrap() {
         disk.remove(&dir.join(name)).unwrap();
     }
@@ -122,7 +122,7 @@ async fn node_restarts_after_a_snapshot_of_an_empty_log() {
     let mut disk = SimDisk::new(1);
     for _ in 0..2 {
         let mut config = StoreConfig::new("/node", 1);
-        config.first_start = FirstStart::WaitToBeAdded;
+        config.first_start = FirstStartMode::WaitToBeAdded;
         let store = Store::open(config, Arc::new(disk.clone()), &TaskGroup::new()).await.unwrap();
         store.snapshot().await.unwrap();
         let (meta, _) = wait::until("there is a snapshot", async || store.inner().snapshots.newest()).await;

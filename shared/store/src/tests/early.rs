@@ -9,7 +9,7 @@ use ursa_test_kit::{patience, wait};
 use super::nodes::{RaftTestGroup, patient};
 use super::{set, value, write};
 use crate::log::EntryId;
-use crate::net::faults::LinkCut;
+use crate::net::faults::InjectedLinkFault;
 use crate::{LeaderWriteError, Store};
 
 /// Increments a number as a REST request would: reads it from the leader's local view, and proposes the new value in the same Raft term.
@@ -59,7 +59,7 @@ async fn deposed_leader_that_does_not_know_it_commits_nothing() {
     let old = group.store(leader).clone();
     write(&old, "n", 1).await.unwrap();
     let (term, stale) = old.lead().await.unwrap();
-    group.isolate(leader, Some(LinkCut::Requests));
+    group.isolate(leader, Some(InjectedLinkFault::Requests));
     let new = group.leader_other_than(leader).await;
     write(group.store(new), "n", 7).await.unwrap();
     // The old leader computes a write from its outdated view, and proposes it before the partition heals.

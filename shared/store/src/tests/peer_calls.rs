@@ -5,9 +5,9 @@ use super::nodes::{RaftTestGroup, patient};
 use super::{value, write};
 use crate::net::append_stream::AppendStream;
 use crate::net::call::CallError;
-use crate::net::faults::LinkCut;
-use crate::net::{ConnectionClass, admission, wire};
-use crate::{Error, PeerRefusal};
+use crate::net::faults::InjectedLinkFault;
+use crate::net::{PeerConnectionClass, admission, wire};
+use crate::{Error, PeerCallRejection};
 
 /// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
 #[tokio::test(flavor = "multi_thread")]
@@ -22,7 +22,7 @@ async fn late_append_response_is_not_matched_to_the_next_call() {
         ..peers.shared.head(2, bytes::Bytes::new())
     };
     for n in 0..400 {
-        let mut asking = Box::pin(stream.ask(peers.client(2, ConnectionClass::Append), call(1_000 + n)));
+        let mut asking = Box::pin(stream.ask(peers.client(2, PeerConnectionClass::Append), call(1_000 + n)));
         let mut answered = false;
         for _ in 0..n % 40 {
             answered = answered || futures::poll!(&mut asking).is_ready();
@@ -34,15 +34,15 @@ async fn late_append_response_is_not_matched_to_the_next_call() {
         drop(asking);
         given_up += u32::from(!answered);
         let answer = stream
-            .ask(peers.client(2, ConnectionClass::Append), call(5_000 + n))
+            .ask(peers.client(2, PeerConnectionClass::Append), call(5_000 + n))
             .await
             .unwrap()
             .into_inner();
         let Some(ursa_proto::peer::answer::Result::Refusal(refusal)) = answer.result else {
             panic!("{answer:?}")
         };
-        let refusal: PeerRefusal = wire::decode(&refusal).unwrap();
-        assert_eq!(refusal, PeerRefusal::OtherNode { asked: 5_000 + n, is: 2 });
+        let refusal: PeerCallRejection = wire::decode(&refusal).unwrap();
+        assert_eq!(refusal, PeerCallRejection::OtherNode { asked: 5_000 + n, is: 2 });
     }
     assert!(given_up > 20, "{given_up}");
 }
@@ -59,7 +59,7 @@ async fn invalid_response_to_a_forwarded_write_gives_unknown_outcome() {
     let leader = group.leader().await;
     let asking = leader % 3 + 1;
     for id in (1..=3).filter(|id| *id != asking) {
-        group.cut(asking, id, Some(LinkCut::Nameless));
+        group.cut(asking, id, Some(InjectedLinkFault::Nameless));
     }
     let peers = group.store(asking).peers().unwrap().clone();
     let answered = admission::say_hello(&peers, leader).await;

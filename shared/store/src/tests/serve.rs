@@ -3,8 +3,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ursa_runtime::lease::Deadline;
-use ursa_runtime::tasks::{StopReason, TaskGroup};
-use ursa_state::{HistoryId, OpError, WritePrecondition};
+use ursa_runtime::tasks::{ProcessStopReason, TaskGroup};
+use ursa_state::{HistoryId, WriteOpError, WritePrecondition};
 use ursa_test_kit::patience;
 
 use super::{key, picture, put, put_expecting, set, value, write};
@@ -66,7 +66,7 @@ async fn refusals_say_why_and_change_nothing() {
     match store.propose(set.clone()).await.unwrap_err() {
         Error::Rejected {
             op: 1,
-            reason: OpError::Exists(refused),
+            reason: WriteOpError::Exists(refused),
             revision: at,
         } => assert_eq!((refused, at), (key("a"), revision)),
         error => panic!("{error}"),
@@ -134,7 +134,7 @@ async fn disk_that_fails_stops_the_process() {
     tasks.cancel_token().cancelled().await;
     let reason = tasks.stop_reason();
     assert!(
-        matches!(&reason, Some(StopReason::Failed { task, error }) if task == "store" && error.contains("input/output error")),
+        matches!(&reason, Some(ProcessStopReason::Failed { task, error }) if task == "store" && error.contains("input/output error")),
         "{reason:?}"
     );
     let error = write(&store, "a", 3).await.unwrap_err();
@@ -164,7 +164,7 @@ async fn after_a_shutdown_the_store_is_closed_and_can_be_opened_again() {
 #[tokio::test]
 async fn node_waiting_to_join_does_not_bootstrap_a_group() {
     let config = StoreConfig {
-        first_start: crate::FirstStart::WaitToBeAdded,
+        first_start: crate::FirstStartMode::WaitToBeAdded,
         ..StoreConfig::new("/node", 2)
     };
     let store = Store::open(config, Arc::new(SimDisk::new(1)), &TaskGroup::new()).await.unwrap();
@@ -221,7 +221,7 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
         store = on_disk(&disk, &TaskGroup::new()).await.unwrap();
         assert_eq!((spec_of(&store), picture(&store.view()) == before), (text.clone(), true));
         let same = store.propose(changeset(n, vec![op.clone()])).await.unwrap();
-        assert_eq!(same.results, [ursa_state::OpResult::Unchanged]);
+        assert_eq!(same.results, [ursa_state::WriteOpResult::Unchanged]);
     }
 }
 
@@ -277,5 +277,5 @@ async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
         disk.remove(&std::path::Path::new("/node/snapshots").join(name)).unwrap();
     }
     let error = Store::open(config, Arc::new(disk), &TaskGroup::new()).await.unwrap_err();
-    assert!(matches!(error, crate::OpenError::Gap { .. }), "{error}");
+    assert!(matches!(error, crate::StoreOpenError::Gap { .. }), "{error}");
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::{FileSystem, RealDisk};
-use ursa_store::local::{LocalTable, LocalWriteBatch};
+use ursa_store::local::{LocalDbTable, LocalWriteBatch};
 use ursa_store::testing::{SimDisk, on_disk};
-use ursa_store::{EncryptionStatus, KeyId, OpenError, Store, StoreConfig, seal};
+use ursa_store::{EncryptionStatus, KeyId, Store, StoreConfig, StoreOpenError, seal};
 use ursa_test_kit::patience;
 
 use crate::support::{value, write};
@@ -105,7 +105,7 @@ async fn disk_has_no_plaintext_and_rotation_removes_the_old_key() {
     let before = files(&disk);
     let error = on_disk(&disk, &TaskGroup::new()).await.unwrap_err();
     assert!(
-        matches!(&error, OpenError::Snapshot(ursa_store::snapshot::Error::Key { .. })),
+        matches!(&error, StoreOpenError::Snapshot(ursa_store::snapshot::Error::Key { .. })),
         "{error}"
     );
     let after = files(&disk);
@@ -147,7 +147,7 @@ async fn plaintext_store_gets_encrypted_and_stays_encrypted() {
     assert_eq!(value(&store.view(), "m1"), Some(11));
     store.shutdown().await.unwrap();
     let error = open(None).await.unwrap_err();
-    assert!(matches!(error, OpenError::Encryption(seal::Error::SwitchedOff)), "{error}");
+    assert!(matches!(error, StoreOpenError::Encryption(seal::Error::SwitchedOff)), "{error}");
     let store = open(Some(Default::default())).await.unwrap();
     assert_eq!(value(&store.view(), "m1"), Some(11));
 }
@@ -239,9 +239,9 @@ async fn local_database_has_no_plaintext_on_disk() {
     };
     let store = open().await;
     let mut batch = LocalWriteBatch::default();
-    batch.put(LocalTable::Events, b"key", b"xxxxxxxxxxxxxxxx".to_vec());
+    batch.put(LocalDbTable::Events, b"key", b"xxxxxxxxxxxxxxxx".to_vec());
     store.local().unwrap().apply(batch).await.unwrap();
-    let read = async |store: &Store| store.local().unwrap().get(LocalTable::Events, b"key".to_vec()).await.unwrap();
+    let read = async |store: &Store| store.local().unwrap().get(LocalDbTable::Events, b"key".to_vec()).await.unwrap();
     assert_eq!(read(&store).await.unwrap(), b"xxxxxxxxxxxxxxxx");
     let old = settled(&store).await.key.unwrap();
     store.shutdown().await.unwrap();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::RealDisk;
-use ursa_store::{OpenError, Store, StoreConfig, folder};
+use ursa_store::{Store, StoreConfig, StoreOpenError, folder};
 use ursa_test_kit::patience;
 
 use crate::support::{picture, value, write};
@@ -14,7 +14,7 @@ use crate::support::{picture, value, write};
 /// Environment variable with the data folder of the child process that a test starts and then kills.
 const CHILD: &str = "URSA_STORE_TEST_DIR";
 
-async fn open(dir: &Path) -> Result<Store, OpenError> {
+async fn open(dir: &Path) -> Result<Store, StoreOpenError> {
     Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &TaskGroup::new()).await
 }
 
@@ -26,14 +26,14 @@ async fn folder_is_locked_and_stays_with_its_node() {
     let before = picture(&store.view());
     assert!(matches!(
         open(dir.path()).await.unwrap_err(),
-        OpenError::Folder(folder::Error::Locked(_))
+        StoreOpenError::Folder(folder::Error::Locked(_))
     ));
     store.shutdown().await.unwrap();
     let other = Store::open(StoreConfig::new(dir.path(), 2), Arc::new(RealDisk), &TaskGroup::new())
         .await
         .unwrap_err();
     assert!(
-        matches!(other, OpenError::Folder(folder::Error::OtherNode { found: 1, given: 2, .. })),
+        matches!(other, StoreOpenError::Folder(folder::Error::OtherNode { found: 1, given: 2, .. })),
         "{other}"
     );
     let store = open(dir.path()).await.unwrap();
@@ -128,7 +128,9 @@ async fn dropped_store_releases_its_folder_lock() {
     let deadline = tokio::time::Instant::now() + patience::deadline();
     let store = loop {
         match open(dir.path()).await {
-            Err(OpenError::Folder(folder::Error::Locked(_))) if tokio::time::Instant::now() < deadline => tokio::task::yield_now().await,
+            Err(StoreOpenError::Folder(folder::Error::Locked(_))) if tokio::time::Instant::now() < deadline => {
+                tokio::task::yield_now().await
+            }
             opened => break opened.unwrap(),
         }
     };

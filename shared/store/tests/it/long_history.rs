@@ -10,7 +10,7 @@ use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::TaskGroup;
 use ursa_state::Changeset;
 use ursa_store::disk::RealDisk;
-use ursa_store::{OpenError, Store, StoreConfig, folder};
+use ursa_store::{Store, StoreConfig, StoreOpenError, folder};
 use ursa_test_kit::patience;
 
 /// The maximum memory that the test allows, in MiB. It is twice the measured memory use.
@@ -73,7 +73,7 @@ async fn open(dir: &Path) -> (Store, TaskGroup) {
         let begin = Instant::now();
         match Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await {
             // The tasks of the previous store are still ending.
-            Err(OpenError::Folder(folder::Error::Locked(_))) if !deadline.has_passed() => tokio::task::yield_now().await,
+            Err(StoreOpenError::Folder(folder::Error::Locked(_))) if !deadline.has_passed() => tokio::task::yield_now().await,
             opened => break (opened.unwrap(), begin),
         }
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::SimDisk;
-use ursa_store::testing::{StoreProbe, changeset};
+use ursa_store::testing::{StoreTestProbe, changeset};
 use ursa_store::{Error, Store, StoreConfig};
 use ursa_test_kit::wait;
 
@@ -49,7 +49,10 @@ async fn full_disk_is_detected_before_any_outcome_is_unknown() {
     })
     .await;
     write(&store, "a", 1000).await.unwrap();
-    assert_eq!((value(&store.view(), "a"), StoreProbe(&store).why_stopped()), (Some(1000), None));
+    assert_eq!(
+        (value(&store.view(), "a"), StoreTestProbe(&store).why_stopped()),
+        (Some(1000), None)
+    );
     drop(store);
     let store = open(&disk.power_loss(), &tasks).await;
     assert_eq!(value(&store.view(), "a"), Some(1000));
@@ -78,7 +81,7 @@ async fn pending_write_completes_when_the_disk_becomes_writable() {
     first.await.unwrap().unwrap();
     write(&store, "a", 4).await.unwrap();
     wait::until("the snapshot is written, too", async || store.status().snapshot).await;
-    assert_eq!((value(&store.view(), "a"), StoreProbe(&store).why_stopped()), (Some(4), None));
+    assert_eq!((value(&store.view(), "a"), StoreTestProbe(&store).why_stopped()), (Some(4), None));
     drop(store);
     let store = open(&disk.power_loss(), &tasks).await;
     assert_eq!(value(&store.view(), "a"), Some(4));

@@ -6,14 +6,14 @@ fn zone() -> ZoneName {
 }
 
 /// Sends the current claims of one node to another.
-fn replicate(from: &StreamClaims, to: &StreamClaims) {
+fn replicate(from: &KdsStreamClaims, to: &KdsStreamClaims) {
     to.learn(from.node(), from.own().borrow().to_vec());
 }
 
 #[tokio::test(start_paused = true)]
 async fn newer_claim_wins_unless_two_processes_keep_competing() {
-    let claims = StreamClaims::new("n1");
-    let up = |instance| claims.claim(&zone(), StreamKind::ZoneToGlobal, instance, 1);
+    let claims = KdsStreamClaims::new("n1");
+    let up = |instance| claims.claim(&zone(), KdsStreamDirection::ZoneToGlobal, instance, 1);
     let first = up("a").unwrap();
     let again = up("a").unwrap();
     assert!(first.lost.is_cancelled() && !again.lost.is_cancelled());
@@ -31,7 +31,7 @@ async fn newer_claim_wins_unless_two_processes_keep_competing() {
     assert!(refused.to_string().contains("instance \"b\""), "{refused}");
     assert!(!holder.lost.is_cancelled(), "the incumbent stays");
     assert!(
-        claims.claim(&zone(), StreamKind::GlobalToZone, "a", 1).is_ok(),
+        claims.claim(&zone(), KdsStreamDirection::GlobalToZone, "a", 1).is_ok(),
         "other streams have their own holder"
     );
     tokio::time::advance(SWAP_WINDOW).await;
@@ -40,19 +40,19 @@ async fn newer_claim_wins_unless_two_processes_keep_competing() {
 
 #[tokio::test(start_paused = true)]
 async fn late_session_of_the_same_process_is_refused() {
-    let claims = StreamClaims::new("n1");
-    let held = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 7).unwrap();
-    let refused = claims.claim(&zone(), StreamKind::GlobalToZone, "a", 6).unwrap_err();
-    assert!(matches!(refused, ClaimRefused::Late { session: 6, .. }) && !held.lost.is_cancelled());
-    assert!(claims.claim(&zone(), StreamKind::GlobalToZone, "a", 8).is_ok() && held.lost.is_cancelled());
+    let claims = KdsStreamClaims::new("n1");
+    let held = claims.claim(&zone(), KdsStreamDirection::GlobalToZone, "a", 7).unwrap();
+    let refused = claims.claim(&zone(), KdsStreamDirection::GlobalToZone, "a", 6).unwrap_err();
+    assert!(matches!(refused, KdsStreamClaimError::Late { session: 6, .. }) && !held.lost.is_cancelled());
+    assert!(claims.claim(&zone(), KdsStreamDirection::GlobalToZone, "a", 8).is_ok() && held.lost.is_cancelled());
 }
 
 #[tokio::test(start_paused = true)]
 async fn older_stream_is_cancelled_when_its_node_learns_of_the_newer() {
-    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
-    let old = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
+    let (n1, n2) = (KdsStreamClaims::new("n1"), KdsStreamClaims::new("n2"));
+    let old = n1.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 1).unwrap();
     replicate(&n1, &n2);
-    let new = n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap();
+    let new = n2.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 2).unwrap();
     assert!(new.claim().epoch > old.claim().epoch && !old.lost.is_cancelled());
     replicate(&n2, &n1);
     assert!(old.lost.is_cancelled() && !new.lost.is_cancelled());
@@ -65,19 +65,19 @@ async fn older_stream_is_cancelled_when_its_node_learns_of_the_newer() {
     drop(old);
     replicate(&n1, &n2);
     assert!(new.remote_predecessors[0].is_cancelled());
-    let third = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 3).unwrap();
+    let third = n1.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 3).unwrap();
     n1.node_gone("n2");
     assert!(third.remote_predecessors[0].is_cancelled(), "nobody waits for a node that is gone");
 }
 
 #[tokio::test(start_paused = true)]
 async fn incumbent_stays_after_three_takeovers_across_nodes() {
-    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
+    let (n1, n2) = (KdsStreamClaims::new("n1"), KdsStreamClaims::new("n2"));
     let mut held = Vec::new();
     let mut refused = None;
     for round in 0..4 {
         let (here, there, instance) = if round % 2 == 0 { (&n1, &n2, "a") } else { (&n2, &n1, "b") };
-        match here.claim(&zone(), StreamKind::ZoneToGlobal, instance, round) {
+        match here.claim(&zone(), KdsStreamDirection::ZoneToGlobal, instance, round) {
             Ok(claim) => held.push(claim),
             Err(err) => refused = Some(err),
         }
@@ -85,16 +85,16 @@ async fn incumbent_stays_after_three_takeovers_across_nodes() {
         replicate(there, here);
     }
     assert_eq!(refused, None, "three swaps are allowed");
-    let err = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 9).unwrap_err();
-    assert!(matches!(err, ClaimRefused::Contested { .. }));
+    let err = n1.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 9).unwrap_err();
+    assert!(matches!(err, KdsStreamClaimError::Contested { .. }));
     let alive: Vec<_> = held.iter().filter(|h| !h.lost.is_cancelled()).collect();
     assert_eq!((alive.len(), alive[0].claim().instance.as_ref()), (1, "b"));
 }
 
 #[tokio::test]
 async fn forged_or_oversized_claims_are_ignored() {
-    let (n1, n2) = (StreamClaims::new("n1"), StreamClaims::new("n2"));
-    let held = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
+    let (n1, n2) = (KdsStreamClaims::new("n1"), KdsStreamClaims::new("n2"));
+    let held = n1.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 1).unwrap();
     let mut forged = held.claim().clone();
     forged.epoch = u64::MAX;
     n1.learn("n2", [forged.clone()]);
@@ -102,7 +102,7 @@ async fn forged_or_oversized_claims_are_ignored() {
     assert!(!held.lost.is_cancelled());
     // Even if one node's clock is far ahead, the next claim on another node is newer.
     n2.learn("n1", n1.own().borrow().to_vec());
-    assert!(n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap().claim().epoch > held.claim().epoch);
+    assert!(n2.claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", 2).unwrap().claim().epoch > held.claim().epoch);
 }
 
 /// One action in a random test of three nodes of a global.
@@ -129,12 +129,12 @@ proptest! {
     ], 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _enter = runtime.enter();
-        let nodes = [StreamClaims::new("n0"), StreamClaims::new("n1"), StreamClaims::new("n2")];
-        let mut held: Vec<ClaimGuard> = Vec::new();
+        let nodes = [KdsStreamClaims::new("n0"), KdsStreamClaims::new("n1"), KdsStreamClaims::new("n2")];
+        let mut held: Vec<KdsStreamClaimGuard> = Vec::new();
         for (session, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Open(node) => {
-                    let new = nodes[node].claim(&zone(), StreamKind::ZoneToGlobal, "a", session as u64).unwrap();
+                    let new = nodes[node].claim(&zone(), KdsStreamDirection::ZoneToGlobal, "a", session as u64).unwrap();
                     prop_assert!(!new.lost.is_cancelled());
                     held.push(new);
                 }

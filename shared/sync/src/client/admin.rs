@@ -14,7 +14,7 @@ use ursa_model::{Kind, ResourceKey};
 use ursa_proto::kds::{
     AdminOutputFormat, ClustersResponse, StatsResponse, XdsConfigResponse, clusters_response, stats_response, xds_config_response,
 };
-use ursa_questions::question::{DiagnosticQuery, MAX_QUESTIONS, MAX_REPLY_BYTES, QueryReply};
+use ursa_questions::question::{DiagnosticQuery, DiagnosticReply, MAX_QUESTIONS, MAX_REPLY_BYTES};
 use ursa_traffic::TrafficWindow;
 
 use super::session::{Session, failure};

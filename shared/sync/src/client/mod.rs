@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tracing::{info, warn};
 use ursa_model::{Timestamp, ZoneName};
-use ursa_questions::question::QueryHandler;
+use ursa_questions::question::DiagnosticQueryHandler;
 use ursa_runtime::{
     PropagationLog, RedactedValue,
     address::ServerKind,
@@ -37,13 +37,13 @@ use ursa_state::GlobalRevision;
 
 use crate::{
     deletions::DeletionRegistry,
-    digest::StoredDigests,
+    digest::StoredResourceDigests,
     distribution::KdsSnapshotBuilder,
-    mapping::PeerClass,
+    mapping::KdsPeerClass,
     metrics::SyncMetrics,
-    peer::{INSTANCE_HEADER, LocalNodeInfo, PeerFeatures, SESSION_HEADER},
+    peer::{INSTANCE_HEADER, KdsPeerFeatures, LocalNodeInfo, SESSION_HEADER},
     ports::{ChangesetSink, ResourceSource},
-    scope::ReceiverRole,
+    scope::KdsReceiverRole,
 };
 
 mod admin;
@@ -55,7 +55,7 @@ mod session;
 mod zone_acks;
 
 pub use events::EventUploader;
-pub use quotas::SharedQuotas;
+pub use quotas::GlobalQuotaClient;
 pub use recovery::{RecoveryKitHandler, RecoveryKitUploader};
 use rotation::Rotation;
 pub use zone_acks::{ZoneAckError, ZoneAcks};
@@ -109,7 +109,7 @@ pub struct ClientConfig {
 
 /// The parts of the zone control plane that the client uses.
 #[derive(Clone)]
-pub struct ClientParts {
+pub struct KdsClientDependencies {
     pub source: ResourceSource,
     pub sink: Arc<dyn ChangesetSink>,
     pub stages: PropagationLog,
@@ -118,7 +118,7 @@ pub struct ClientParts {
 
 /// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
+pub enum KdsClientConfigError {
     #[error("no address of a global control plane is given")]
     NoAddress,
     #[error("{0:?} is not an address of a global control plane: use host:port, grpcs://host:port or grpc://host:port")]
@@ -133,7 +133,7 @@ pub enum ConfigError {
 
 /// State of the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientStatus {
+pub struct KdsClientStatus {
     /// The address of the global. It is set only while the zone is connected and syncing.
     pub connected: Option<String>,
     /// When the zone last connected or disconnected.
@@ -145,26 +145,26 @@ pub struct ClientStatus {
     /// Whether the global supports Ursa's protocol extensions.
     pub progress: bool,
     /// How this zone's clock differed from the global's at the last health check. `None` if the difference was at most 10 s.
-    pub clock: Option<ursa_runtime::clock::ClockError>,
+    pub clock: Option<ursa_runtime::clock::ClockSkew>,
 }
 
 /// A zone's KDS client. [`Self::run`] keeps it connected to the global and syncs in both directions.
 pub struct KdsClient {
     config: ClientConfig,
-    parts: ClientParts,
+    parts: KdsClientDependencies,
     endpoints: Vec<(String, Endpoint)>,
-    status: watch::Sender<ClientStatus>,
+    status: watch::Sender<KdsClientStatus>,
     /// Keeps the resources that this zone sends to the global, in encoded form. It is reused across connections.
     distributor: Mutex<KdsSnapshotBuilder>,
     /// Digests of the resources that this zone has stored from the global. They are reused across connections.
-    tally: Mutex<StoredDigests>,
+    tally: Mutex<StoredResourceDigests>,
     /// The time at which the current connection will have synced for long enough (`HEALTHY`) to count as healthy. It is `None` until the
     /// connection has received resources.
     flowing: Mutex<Option<Deadline>>,
     deletions: DeletionRegistry,
     live: zone_acks::Sessions,
     /// The handler for the global's requests about this zone's proxies.
-    respondent: OnceLock<Arc<dyn QueryHandler>>,
+    respondent: OnceLock<Arc<dyn DiagnosticQueryHandler>>,
     recovery: OnceLock<Arc<dyn RecoveryKitHandler>>,
     /// Counts this client's connections. The number is sent to the global, so that the global can recognise a delayed request from an older
     /// connection.
@@ -181,23 +181,26 @@ impl KdsClient {
     /// Checks the configuration. Does not connect yet.
     ///
     /// # Errors
-    /// [`ConfigError`]
-    pub fn new(config: ClientConfig, parts: ClientParts) -> Result<(Self, watch::Receiver<ClientStatus>), ConfigError> {
+    /// [`KdsClientConfigError`]
+    pub fn new(
+        config: ClientConfig,
+        parts: KdsClientDependencies,
+    ) -> Result<(Self, watch::Receiver<KdsClientStatus>), KdsClientConfigError> {
         if config.addresses.is_empty() {
-            return Err(ConfigError::NoAddress);
+            return Err(KdsClientConfigError::NoAddress);
         }
         let endpoints = config
             .addresses
             .iter()
             .map(|a| Ok((a.clone(), endpoint(&config, a)?)))
-            .collect::<Result<_, ConfigError>>()?;
-        let status = ClientStatus {
+            .collect::<Result<_, KdsClientConfigError>>()?;
+        let status = KdsClientStatus {
             global: parts.source.peek().durable.global(),
             since: Timestamp::now(),
-            ..ClientStatus::default()
+            ..KdsClientStatus::default()
         };
         let (status, watch) = watch::channel(status);
-        let distributor = Mutex::new(KdsSnapshotBuilder::new(PeerClass::ToGlobal { zone: config.zone.clone() }));
+        let distributor = Mutex::new(KdsSnapshotBuilder::new(KdsPeerClass::ToGlobal { zone: config.zone.clone() }));
         Ok((
             Self {
                 config,
@@ -205,7 +208,7 @@ impl KdsClient {
                 endpoints,
                 status,
                 distributor,
-                tally: Mutex::new(StoredDigests::new(ReceiverRole::Zone)),
+                tally: Mutex::new(StoredResourceDigests::new(KdsReceiverRole::Zone)),
                 flowing: Mutex::new(None),
                 deletions: DeletionRegistry::default(),
                 live: zone_acks::Sessions::default(),
@@ -218,7 +221,7 @@ impl KdsClient {
     }
 
     /// Sets the handler for the global's requests about this zone's proxies. Only the first call has an effect.
-    pub fn answer_questions(&self, respondent: Arc<dyn QueryHandler>) {
+    pub fn answer_questions(&self, respondent: Arc<dyn DiagnosticQueryHandler>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
 
@@ -240,8 +243,8 @@ impl KdsClient {
     }
 
     /// Returns a handle that requests quota from the rate limits that zones share. It is valid while this client runs.
-    pub fn quotas(&self) -> SharedQuotas {
-        SharedQuotas(self.live.subscribe())
+    pub fn quotas(&self) -> GlobalQuotaClient {
+        GlobalQuotaClient(self.live.subscribe())
     }
 
     /// Returns a handle that sends this zone's events to the global. Valid while this client runs.
@@ -354,8 +357,8 @@ impl KdsClient {
     }
 }
 
-fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, ConfigError> {
-    let wrong = || ConfigError::Address(address.to_owned());
+fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, KdsClientConfigError> {
+    let wrong = || KdsClientConfigError::Address(address.to_owned());
     let (tls, rest) = match address.split_once("://") {
         Some(("grpcs", rest)) => (true, rest),
         Some(("grpc", rest)) => (false, rest),
@@ -376,19 +379,22 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, ConfigErro
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     let agent = format!("kds/{} (linux; ursa)", config.version);
-    endpoint = endpoint.user_agent(agent).map_err(|source| ConfigError::Tls {
+    endpoint = endpoint.user_agent(agent).map_err(|source| KdsClientConfigError::Tls {
         address: address.to_owned(),
         source,
     })?;
     if tls {
-        let ca = config.ca_pem.as_ref().ok_or_else(|| ConfigError::NoCa(address.to_owned()))?;
-        let verifier = tls::server_verifier(ca.as_bytes()).map_err(|source| ConfigError::Ca {
+        let ca = config
+            .ca_pem
+            .as_ref()
+            .ok_or_else(|| KdsClientConfigError::NoCa(address.to_owned()))?;
+        let verifier = tls::server_verifier(ca.as_bytes()).map_err(|source| KdsClientConfigError::Ca {
             address: address.to_owned(),
             source,
         })?;
         endpoint = endpoint
             .tls_config_with_verifier(ClientTlsConfig::new(), verifier)
-            .map_err(|source| ConfigError::Tls {
+            .map_err(|source| KdsClientConfigError::Tls {
                 address: address.to_owned(),
                 source,
             })?;
@@ -405,7 +411,7 @@ fn metadata(config: &ClientConfig, session: u64, token: Option<&str>, out: &mut 
         }
     };
     add("client-id", config.zone.as_str());
-    for feature in PeerFeatures::OURS_IN_METADATA.names() {
+    for feature in KdsPeerFeatures::OURS_IN_METADATA.names() {
         add("features", feature);
     }
     add("version", &config.version);

@@ -10,9 +10,9 @@ use crate::quotas::QuotaGrantor;
 
 /// Requests quota from the connected global. Fails at once while the zone is disconnected.
 #[derive(Clone)]
-pub struct SharedQuotas(pub(super) watch::Receiver<Option<ActiveSession>>);
+pub struct GlobalQuotaClient(pub(super) watch::Receiver<Option<ActiveSession>>);
 
-impl QuotaGrantor for SharedQuotas {
+impl QuotaGrantor for GlobalQuotaClient {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {
         let live = self.0.borrow().clone();
         Box::pin(async move {

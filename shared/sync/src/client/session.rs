@@ -23,26 +23,26 @@ use ursa_proto::kds::{
 use ursa_runtime::{
     PropagationLog,
     address::ServerKind,
-    clock::{self, ClockError},
+    clock::{self, ClockSkew},
     lease::Deadline,
     progress::TransferProgress,
     stages::STORED,
 };
 use ursa_state::ResourceCatalog;
 
-use super::{ClientStatus, KdsClient, admin, metadata, recovery, zone_acks::ActiveSession};
+use super::{KdsClient, KdsClientStatus, admin, metadata, recovery, zone_acks::ActiveSession};
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES, deletions,
-    digest::{self, StoredDigests},
+    digest::{self, StoredResourceDigests},
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
     driver::{self, Applier, Contents, Outcome, Wire},
     mapping::SyncRecipient,
     metrics::SyncMetrics,
-    peer::{FEATURES_HEADER, PeerFeatures, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
+    peer::{FEATURES_HEADER, KdsPeerFeatures, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
     ports::{ChangesetSink, ResourceSource},
-    receiver::{self, KdsReceiver, PendingDeletions, ReceivedBatch},
+    receiver::{self, KdsReceivedBatch, KdsReceiver, PendingDeletions},
     revision,
-    scope::ReceiverRole,
+    scope::KdsReceiverRole,
     sender::{self, KdsSender},
     storing,
 };
@@ -177,7 +177,7 @@ pub(super) fn failure(address: &str, status: &Status) -> String {
 
 /// Returns the digests of the resources that this zone has stored from the global, and the value of the resume header. The header tells the
 /// global what the zone has, so that only later changes need to be sent.
-fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (StoredDigests, Option<String>) {
+fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (StoredResourceDigests, Option<String>) {
     let catalog = client.parts.source.peek();
     let mut tally = client.tally.lock();
     tally.update(&catalog);
@@ -197,7 +197,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         .collect();
     let (tally, resume) = resume_point(client, &asked);
     let mut receiver = KdsReceiver::new(receiver::KdsReceiverConfig {
-        site: ReceiverRole::Zone,
+        site: KdsReceiverRole::Zone,
         identity: client.identity(),
         kinds: asked,
         progress: false,
@@ -206,8 +206,8 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
     .with_tally(tally);
     let (tx, rx) = mpsc::channel(REQUEST_QUEUE);
     // Send the requests before waiting for the response headers, because a Kuma global sends no headers before its first response.
-    for action in receiver.handle(receiver::ReceiverEvent::Start, &source.peek()) {
-        if let receiver::ReceiverAction::Send(message) = action
+    for action in receiver.handle(receiver::KdsReceiverEvent::Start, &source.peek()) {
+        if let receiver::KdsReceiverAction::Send(message) = action
             && tx.try_send(message).is_err()
         {
             return "more kinds than fit the queue".to_owned();
@@ -232,7 +232,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         .iter()
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','));
-    let progress = PeerFeatures::from_names(features).contains(PeerFeatures::PROGRESS);
+    let progress = KdsPeerFeatures::from_names(features).contains(KdsPeerFeatures::PROGRESS);
     session.ours.send_if_modified(|ours| std::mem::replace(ours, progress) != progress);
     let opening = if progress { receiver.peer_reports_progress() } else { Vec::new() };
     let applier = ToStore {
@@ -243,11 +243,11 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         zone: client.config.zone.clone(),
         cancel: stop.clone(),
     };
-    let observe = |report: receiver::ReceiverReport| {
+    let observe = |report: receiver::KdsReceiverReport| {
         observe_down(client, &report);
         if matches!(
             report,
-            receiver::ReceiverReport::Received { .. } | receiver::ReceiverReport::UpTo(_)
+            receiver::KdsReceiverReport::Received { .. } | receiver::KdsReceiverReport::UpTo(_)
         ) {
             session.heard.fetch_add(1, Ordering::Relaxed);
             client.flows(session.address, progress);
@@ -262,7 +262,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         wire,
         observe,
         driver::Signals {
-            deletions: &client.deletions.open(deletions::GLOBAL, ReceiverRole::Zone.grace()),
+            deletions: &client.deletions.open(deletions::GLOBAL, KdsReceiverRole::Zone.grace()),
             // Use an empty process id for the global, because a zone does not need one. A Kuma global sends none, and an Ursa global is
             // identified by the history id of its store.
             process: &String::new,
@@ -274,20 +274,20 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
     failure(session.address, &end.status())
 }
 
-fn observe_down(client: &KdsClient, report: &receiver::ReceiverReport) {
+fn observe_down(client: &KdsClient, report: &receiver::KdsReceiverReport) {
     let (zone, metrics) = (client.config.zone.as_str(), &client.parts.metrics);
     match report {
-        receiver::ReceiverReport::Received { kind, resources } => {
+        receiver::KdsReceiverReport::Received { kind, resources } => {
             metrics
                 .resources_received
                 .get_or_create(&SyncMetrics::kind(zone, *kind))
                 .inc_by(*resources as u64);
         }
-        receiver::ReceiverReport::Refused { kind, names, text } => {
+        receiver::KdsReceiverReport::Refused { kind, names, text } => {
             warn!(zone, type_url = %kind, resources = ?names, error = text, "resources of the global were refused");
             metrics.nacks.get_or_create(&SyncMetrics::kind(zone, *kind)).inc();
         }
-        receiver::ReceiverReport::PendingDeletions {
+        receiver::KdsReceiverReport::PendingDeletions {
             kind,
             deletions: PendingDeletions { keys, wait, .. },
         } => {
@@ -299,8 +299,8 @@ fn observe_down(client: &KdsClient, report: &receiver::ReceiverReport) {
                 .get_or_create(&SyncMetrics::kind(zone, *kind))
                 .set(i64::try_from(keys.len()).unwrap_or(i64::MAX));
         }
-        receiver::ReceiverReport::Rewritten(_) | receiver::ReceiverReport::UpTo(_) => {}
-        receiver::ReceiverReport::Resumed(at) => {
+        receiver::KdsReceiverReport::Rewritten(_) | receiver::KdsReceiverReport::UpTo(_) => {}
+        receiver::KdsReceiverReport::Resumed(at) => {
             tracing::info!(
                 zone,
                 revision = at.revision,
@@ -308,7 +308,7 @@ fn observe_down(client: &KdsClient, report: &receiver::ReceiverReport) {
             );
             metrics.resumed.inc();
         }
-        receiver::ReceiverReport::Differs { kind, repair } => {
+        receiver::KdsReceiverReport::Differs { kind, repair } => {
             warn!(zone, type_url = %kind, repair, "the content of this zone differs from what the global sent");
             metrics.differences.get_or_create(&SyncMetrics::kind(zone, *kind)).inc();
         }
@@ -322,7 +322,7 @@ struct ToStore {
     sink: Arc<dyn ChangesetSink>,
     source: ResourceSource,
     stages: PropagationLog,
-    status: watch::Sender<ClientStatus>,
+    status: watch::Sender<KdsClientStatus>,
     zone: ZoneName,
     cancel: CancellationToken,
 }
@@ -332,7 +332,7 @@ impl Applier for ToStore {
         self.source.peek()
     }
 
-    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome> {
+    fn apply(&self, batch: Box<KdsReceivedBatch>) -> BoxFuture<'static, Outcome> {
         let this = self.clone();
         Box::pin(async move {
             let refused = storing::store(
@@ -397,27 +397,27 @@ async fn up(session: &Session<'_>) -> String {
     });
     let metrics = &client.parts.metrics;
     let (stored, stored_seen) = watch::channel(None);
-    let observe = |report: sender::SenderReport| match report {
-        sender::SenderReport::Sent { kind, resources } => {
+    let observe = |report: sender::KdsSenderReport| match report {
+        sender::KdsSenderReport::Sent { kind, resources } => {
             metrics
                 .resources_sent
                 .get_or_create(&SyncMetrics::kind(zone, kind))
                 .inc_by(resources as u64);
         }
-        sender::SenderReport::Nacked { kind, names, text } => {
+        sender::KdsSenderReport::Nacked { kind, names, text } => {
             warn!(zone, type_url = %kind, resources = ?names, error = text, "the global refused resources");
             metrics.nacks.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
-        sender::SenderReport::StoredUpTo(at) => {
+        sender::KdsSenderReport::StoredUpTo(at) => {
             stored.send_replace(Some(at));
         }
-        sender::SenderReport::Acked { .. } | sender::SenderReport::Refusing { .. } | sender::SenderReport::SentUpTo(_) => {}
-        sender::SenderReport::AskedAgain { kind } => {
+        sender::KdsSenderReport::Acked { .. } | sender::KdsSenderReport::Refusing { .. } | sender::KdsSenderReport::SentUpTo(_) => {}
+        sender::KdsSenderReport::AskedAgain { kind } => {
             warn!(zone, type_url = %kind, "the global's copy of this type differs: sending a full sync");
             metrics.differences.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
-        sender::SenderReport::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),
-        sender::SenderReport::TooLarge { kind, bytes } => {
+        sender::KdsSenderReport::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),
+        sender::KdsSenderReport::TooLarge { kind, bytes } => {
             tracing::error!(zone, type_url = %kind, bytes, limit = sender::STOCK_BYTES, "cannot sync this type to the global: the initial response exceeds Kuma's message limit");
             metrics.too_large.get_or_create(&SyncMetrics::kind(zone, kind)).inc();
         }
@@ -459,8 +459,8 @@ impl Drop for Active<'_> {
 /// Publishes the difference between this zone's clock and the time in a health-check response. A Kuma global sends no time.
 fn compare_clocks(client: &KdsClient, answer: &tonic::metadata::MetadataMap, sent: u64) {
     let theirs = answer.get(clock::HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let error = theirs.and_then(|theirs| ClockError::of_peer(theirs, sent, clock::now_ms()));
-    let error = error.map(ClockError::reversed);
+    let error = theirs.and_then(|theirs| ClockSkew::of_peer(theirs, sent, clock::now_ms()));
+    let error = error.map(ClockSkew::reversed);
     client
         .status
         .send_if_modified(|status| std::mem::replace(&mut status.clock, error) != error);

@@ -17,18 +17,20 @@ use ursa_model::{
         zone::Zone,
     },
     labels::{ORIGIN, POLICY_ROLE},
-    request_rules::OldZoneFallback,
+    request_rules::OldZonePolicyFallback,
     role,
     share::{self, RolloutShare},
 };
 use ursa_pki::token::VerifyingKey;
 use ursa_proto::kds::KumaResource;
-use ursa_state::{ResourceCatalog, records::RecordKind};
+use ursa_state::{ResourceCatalog, records::InternalRecordKind};
 
-use super::{Draft, EncodedKdsResource, MappingContext, MappingProblem, Provenance, hashed_name, provenance_of, trust::TrustSyncDecision};
+use super::{
+    Draft, EncodedKdsResource, KdsMappingContext, KdsMappingError, Provenance, hashed_name, provenance_of, trust::TrustSyncDecision,
+};
 use crate::{
     auth::SIGNING_KEY_PREFIX,
-    peer::{PeerFeatures, ReleaseLine},
+    peer::{KdsPeerFeatures, ReleaseLine},
     restored,
 };
 
@@ -42,11 +44,11 @@ const PRIVATE_SECRET_PREFIXES: [&str; 2] = ["user-token-signing-key", keys::RECO
 const MESH_SERVICES_EXCLUSIVE: [u8; 4] = [9 << 3 | 2, 2, 1 << 3, 3];
 
 pub(super) fn map(
-    context: &MappingContext<'_>,
+    context: &KdsMappingContext<'_>,
     resource: &Resource,
     hash_suffix: bool,
     line: ReleaseLine,
-) -> Result<Option<EncodedKdsResource>, MappingProblem> {
+) -> Result<Option<EncodedKdsResource>, KdsMappingError> {
     let provenance = provenance_of(resource);
     let Some(needs) = required_features(context, resource, provenance)? else {
         return Ok(None);
@@ -85,9 +87,9 @@ pub(super) fn map(
     };
     let mut spec = resource.spec.value();
     match capabilities::fallback(line.release(), kind, &spec) {
-        OldZoneFallback::Unchanged => {}
-        OldZoneFallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
-        OldZoneFallback::Withheld => return Ok(None),
+        OldZonePolicyFallback::Unchanged => {}
+        OldZonePolicyFallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
+        OldZonePolicyFallback::Withheld => return Ok(None),
     }
     let draft = Draft {
         source: resource,
@@ -110,19 +112,19 @@ pub(super) fn map(
 
 /// Returns the features that a zone must support to receive the resource, or `None` if the resource is not sent to any zone.
 fn required_features(
-    context: &MappingContext<'_>,
+    context: &KdsMappingContext<'_>,
     resource: &Resource,
     provenance: Provenance,
-) -> Result<Option<PeerFeatures>, MappingProblem> {
+) -> Result<Option<KdsPeerFeatures>, KdsMappingError> {
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
     match resource.kind() {
         // Every zone that supports drains accepts Configs of any name.
         Kind::Config
             if resource.origin() == Some(ResourceOrigin::Global)
-                && RecordKind::of(&resource.key).is_some_and(|kind| kind.rules().synced) =>
+                && InternalRecordKind::of(&resource.key).is_some_and(|kind| kind.rules().synced) =>
         {
-            return Ok(Some(PeerFeatures::ZONE_DRAINS));
+            return Ok(Some(KdsPeerFeatures::ZONE_DRAINS));
         }
         Kind::Config if name != config::CLUSTER_ID => return Ok(None),
         Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || PRIVATE_SECRET_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
@@ -134,11 +136,11 @@ fn required_features(
     }
     match provenance {
         Provenance::Unknown => Ok(None),
-        Provenance::Global => Ok(flags.global_to_zones().then(PeerFeatures::default)),
+        Provenance::Global => Ok(flags.global_to_zones().then(KdsPeerFeatures::default)),
         // Send a zone's MeshTrust even while that zone is disabled, so that connections that are verified with its CAs keep working.
         Provenance::Zone if resource.kind() == Kind::MeshTrust => match context.trust.verdict(resource) {
-            TrustSyncDecision::Passes => Ok(Some(PeerFeatures::default())),
-            TrustSyncDecision::Belongs { trust_domain, owner } => Err(MappingProblem::Quarantined {
+            TrustSyncDecision::Passes => Ok(Some(KdsPeerFeatures::default())),
+            TrustSyncDecision::Belongs { trust_domain, owner } => Err(KdsMappingError::Quarantined {
                 key: resource.key.clone(),
                 trust_domain,
                 owner,
@@ -148,9 +150,9 @@ fn required_features(
         Provenance::Zone if !source_zone(resource).is_some_and(|zone| is_enabled(context.catalog, zone)) => Ok(None),
         Provenance::Zone if resource.kind().descriptor().policy.is_some() => {
             let producer = resource.label(POLICY_ROLE) == Some(role::PRODUCER) && role::is_producer(resource);
-            Ok(producer.then_some(PeerFeatures::PRODUCER_POLICY_FLOW))
+            Ok(producer.then_some(KdsPeerFeatures::PRODUCER_POLICY_FLOW))
         }
-        Provenance::Zone => Ok(Some(PeerFeatures::default())),
+        Provenance::Zone => Ok(Some(KdsPeerFeatures::default())),
     }
 }
 
@@ -170,7 +172,7 @@ pub(crate) fn is_enabled(catalog: &ResourceCatalog, zone: &str) -> bool {
 
 /// Returns the public key of a signing key, to send in place of the secret. A secret from which
 /// no public key can be derived is not sent.
-fn public_half(resource: &Resource) -> Result<Value, MappingProblem> {
+fn public_half(resource: &Resource) -> Result<Value, KdsMappingError> {
     let key = || {
         resource
             .spec::<Secret>()
@@ -180,7 +182,7 @@ fn public_half(resource: &Resource) -> Result<Value, MappingProblem> {
     };
     key()
         .and_then(|key| serde_json::to_value(Secret::of(key.to_pem().as_bytes())).ok())
-        .ok_or_else(|| MappingProblem::SigningKey { key: resource.key.clone() })
+        .ok_or_else(|| KdsMappingError::SigningKey { key: resource.key.clone() })
 }
 
 /// Appends `meshServices {mode: Exclusive}` (field 9) to an encoded Mesh. Appending is valid because protobuf fields may come in any order.

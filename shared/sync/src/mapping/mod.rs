@@ -20,7 +20,7 @@ use ursa_state::{GlobalRevision, ResourceCatalog};
 
 use crate::{
     digest,
-    peer::{PeerFeatures, ReleaseLine},
+    peer::{KdsPeerFeatures, ReleaseLine},
     restored,
 };
 
@@ -30,7 +30,7 @@ mod up;
 
 /// A group of peers that all receive a resource in the same encoding, so that the resource is encoded only once for them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum PeerClass {
+pub enum KdsPeerClass {
     /// The global sends to zones.
     ToZones {
         /// Whether the zone announced the feature `hash-suffix` in its node metadata. Without it, names are not hashed.
@@ -41,7 +41,7 @@ pub enum PeerClass {
     ToGlobal { zone: ZoneName },
 }
 
-impl PeerClass {
+impl KdsPeerClass {
     /// Whether peers of this class receive resources of this kind.
     pub fn sends(&self, kind: Kind) -> bool {
         let flags = kind.descriptor().flags;
@@ -58,9 +58,9 @@ impl PeerClass {
 }
 
 /// A resource's kind and its name on the wire. The kind comes first, so that sorted keys are grouped by kind.
-pub type WireKey = (Kind, Arc<str>);
+pub type KdsResourceKey = (Kind, Arc<str>);
 
-/// One resource, encoded and ready to be sent to a `PeerClass` of peers.
+/// One resource, encoded and ready to be sent to a `KdsPeerClass` of peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedKdsResource {
     /// The resource's key in the sender's store.
@@ -76,9 +76,9 @@ pub struct EncodedKdsResource {
     /// The only zones that get the resource, if it is a secret with the label `ursa.io/zones`.
     pub only: Option<Box<[Arc<str>]>>,
     /// Features that a peer must have to get the resource.
-    pub needs: PeerFeatures,
+    pub needs: KdsPeerFeatures,
     /// Hash of what a receiver stores for the resource. Zero for kinds without a digest.
-    pub hash: digest::ReceiveDecision,
+    pub hash: digest::KdsReceiveDecision,
 }
 
 /// The peer that a stream sends to. Its zone and features decide which resources it may see.
@@ -86,7 +86,7 @@ pub struct EncodedKdsResource {
 pub struct SyncRecipient {
     /// The peer's zone; `None` for the global.
     pub zone: Option<Arc<str>>,
-    pub features: PeerFeatures,
+    pub features: KdsPeerFeatures,
 }
 
 impl SyncRecipient {
@@ -100,7 +100,7 @@ impl SyncRecipient {
 
 /// Why a resource that should be sent cannot be sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MappingProblem {
+pub enum KdsMappingError {
     #[error("{key} cannot be encoded: {why}")]
     Encode { key: ResourceKey, why: String },
     #[error("{key} holds no RSA key: its public half cannot be sent")]
@@ -114,7 +114,7 @@ pub enum MappingProblem {
 }
 
 /// What mapping needs besides the resource itself.
-pub struct MappingContext<'a> {
+pub struct KdsMappingContext<'a> {
     pub catalog: &'a ResourceCatalog,
     pub trust: &'a trust::TrustDomainOwners,
 }
@@ -122,26 +122,30 @@ pub struct MappingContext<'a> {
 /// Converts a resource to the form in which it is sent to the peers of `class`. Returns `Ok(None)` if those peers do not receive it.
 ///
 /// # Errors
-/// [`MappingProblem`] if the resource should be sent but cannot be.
-pub fn map(context: &MappingContext<'_>, class: &PeerClass, resource: &Resource) -> Result<Option<EncodedKdsResource>, MappingProblem> {
+/// [`KdsMappingError`] if the resource should be sent but cannot be.
+pub fn map(
+    context: &KdsMappingContext<'_>,
+    class: &KdsPeerClass,
+    resource: &Resource,
+) -> Result<Option<EncodedKdsResource>, KdsMappingError> {
     if !class.sends(resource.kind()) || !sync_enabled(resource) {
         return Ok(None);
     }
     match class {
-        PeerClass::ToZones { hash_suffix, line } => down::map(context, resource, *hash_suffix, *line),
-        PeerClass::ToGlobal { zone } => up::map(resource, zone),
+        KdsPeerClass::ToZones { hash_suffix, line } => down::map(context, resource, *hash_suffix, *line),
+        KdsPeerClass::ToGlobal { zone } => up::map(resource, zone),
     }
 }
 
 /// Converts planned changes of the global to the form in which Ursa zones would store them. Changes that zones do not get are left out.
 pub fn for_zones(catalog: &ResourceCatalog, changes: &[PlannedResource]) -> Vec<PlannedResource> {
-    let class = PeerClass::ToZones {
+    let class = KdsPeerClass::ToZones {
         hash_suffix: true,
         line: ReleaseLine::OURS,
     };
     let trust = &trust::TrustDomainOwners::of(catalog);
     let stored = |resource: &Resource| {
-        let entry = map(&MappingContext { catalog, trust }, &class, resource).ok()??;
+        let entry = map(&KdsMappingContext { catalog, trust }, &class, resource).ok()??;
         wire::decode(resource.kind(), wire::RESOURCE_TYPE_URL, &entry.bytes).ok()
     };
     let one = |change: &PlannedResource| {
@@ -228,32 +232,32 @@ struct Draft<'a> {
     spec: &'a Value,
     status: Option<&'a Value>,
     from: Option<Arc<str>>,
-    needs: PeerFeatures,
+    needs: KdsPeerFeatures,
     /// The revision of the backup from which the resource was restored, if it has not changed since.
     backup: Option<GlobalRevision>,
 }
 
 impl Draft<'_> {
     /// Computes the hash of the resource as a receiver would store it.
-    fn as_stored(&self, bytes: &[u8]) -> digest::ReceiveDecision {
+    fn as_stored(&self, bytes: &[u8]) -> digest::KdsReceiveDecision {
         let key = &self.source.key;
         // Skip decoding for kinds that have no digest, because their hashes are never compared. These kinds change most often, and decoding
         // costs as much as encoding.
         if !digest::is_covered(key.kind()) {
-            return digest::ReceiveDecision::Taken(0);
+            return digest::KdsReceiveDecision::Taken(0);
         }
         match wire::decode(key.kind(), wire::RESOURCE_TYPE_URL, bytes) {
-            Ok(stored) => digest::ReceiveDecision::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
+            Ok(stored) => digest::KdsReceiveDecision::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
             Err(_) => {
                 let named = key.renamed(&self.name).unwrap_or_else(|_| key.clone());
-                digest::ReceiveDecision::Refused(digest::hash(&named, &self.labels, self.spec))
+                digest::KdsReceiveDecision::Refused(digest::hash(&named, &self.labels, self.spec))
             }
         }
     }
 
-    fn finish(self, amend: impl FnOnce(Bytes) -> Result<Bytes, String>) -> Result<Option<EncodedKdsResource>, MappingProblem> {
+    fn finish(self, amend: impl FnOnce(Bytes) -> Result<Bytes, String>) -> Result<Option<EncodedKdsResource>, KdsMappingError> {
         let key = &self.source.key;
-        let failed = |why: String| MappingProblem::Encode { key: key.clone(), why };
+        let failed = |why: String| KdsMappingError::Encode { key: key.clone(), why };
         let bytes =
             wire::encode(key.kind(), key.mesh(), &self.name, &self.labels, self.spec, self.status).map_err(|e| failed(e.to_string()))?;
         let hash = self.as_stored(&bytes);
@@ -270,7 +274,7 @@ impl Draft<'_> {
             from: self.from,
             only: only_zones(key, &self.source.labels).map(|zones| zones.into_iter().map(Arc::from).collect()),
             needs: match kinds::mesh_gateway::is_gateway_route(key.kind(), self.spec) {
-                true => self.needs.with(PeerFeatures::GATEWAY_ROUTES),
+                true => self.needs.with(KdsPeerFeatures::GATEWAY_ROUTES),
                 false => self.needs,
             },
             hash,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     distribution::KdsSnapshotBuilder,
-    testing::{MemoryTiers, key, labels_of, labels_written_at},
+    testing::{InMemoryResourceStores, key, labels_of, labels_written_at},
 };
 use serde_json::json;
 use ursa_model::{
@@ -14,17 +14,17 @@ use ursa_state::ControlPlaneRole;
 
 use prost::Message as _;
 
-const TO_V3: PeerClass = PeerClass::ToZones {
+const TO_V3: KdsPeerClass = KdsPeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
 
-fn ours() -> PeerFeatures {
-    PeerFeatures::OURS_IN_NODE
+fn ours() -> KdsPeerFeatures {
+    KdsPeerFeatures::OURS_IN_NODE
 }
 
-fn global() -> MemoryTiers {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+fn global() -> InMemoryResourceStores {
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     for zone in ["east", "west"] {
         memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
     }
@@ -33,7 +33,7 @@ fn global() -> MemoryTiers {
 }
 
 /// A resource as the global stores it from a zone.
-fn from_zone(memory: &MemoryTiers, zone: &str, kind: Kind, display: &str, extra: &[(&str, &str)], spec: Value) -> ResourceKey {
+fn from_zone(memory: &InMemoryResourceStores, zone: &str, kind: Kind, display: &str, extra: &[(&str, &str)], spec: Value) -> ResourceKey {
     let mut labels = labels_of(&[(ORIGIN, "zone"), (ZONE, zone), (DISPLAY_NAME, display)]);
     labels.extend(labels_of(extra));
     let name = hash::hashed("default", display, &[zone]);
@@ -43,7 +43,7 @@ fn from_zone(memory: &MemoryTiers, zone: &str, kind: Kind, display: &str, extra:
 }
 
 /// Wire names of a kind that `zone` sees.
-fn seen(memory: &MemoryTiers, class: &PeerClass, zone: &str, kind: Kind) -> Vec<String> {
+fn seen(memory: &InMemoryResourceStores, class: &KdsPeerClass, zone: &str, kind: Kind) -> Vec<String> {
     let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
     let recipient = SyncRecipient {
         zone: Some(zone.into()),
@@ -56,7 +56,7 @@ fn seen(memory: &MemoryTiers, class: &PeerClass, zone: &str, kind: Kind) -> Vec<
         .collect()
 }
 
-fn decoded(memory: &MemoryTiers, class: &PeerClass, kind: Kind, name: &str) -> KumaResource {
+fn decoded(memory: &InMemoryResourceStores, class: &KdsPeerClass, kind: Kind, name: &str) -> KumaResource {
     let distribution = KdsSnapshotBuilder::new(class.clone()).update(memory.catalog());
     let entry = distribution
         .get(&(kind, name.into()))
@@ -88,7 +88,7 @@ fn global_policy_is_synced_with_a_hashed_name_and_origin_labels() {
     );
     assert_eq!(meta.labels[ORIGIN], "global");
     assert_eq!(meta.labels[DISPLAY_NAME], "allow-frontend");
-    let old = PeerClass::ToZones {
+    let old = KdsPeerClass::ToZones {
         hash_suffix: false,
         line: ReleaseLine::V2,
     };
@@ -214,7 +214,7 @@ fn signing_key_travels_as_its_public_half() {
         distributor
             .problems()
             .values()
-            .any(|p| matches!(p, MappingProblem::SigningKey { .. }))
+            .any(|p| matches!(p, KdsMappingError::SigningKey { .. }))
     );
 }
 
@@ -222,7 +222,7 @@ fn signing_key_travels_as_its_public_half() {
 fn kuma_2_14_zone_gets_exclusive_mesh_services() {
     let memory = global();
     let spec = |line| {
-        decoded(&memory, &PeerClass::ToZones { hash_suffix: true, line }, Kind::Mesh, "default.")
+        decoded(&memory, &KdsPeerClass::ToZones { hash_suffix: true, line }, Kind::Mesh, "default.")
             .spec
             .unwrap()
             .value
@@ -265,11 +265,11 @@ fn only_producer_policies_cross_zones() {
     let distribution = KdsSnapshotBuilder::new(TO_V3).update(memory.catalog());
     let sent: Vec<_> = distribution.of_kind(Kind::MeshTimeout).map(|(_, e)| e.clone()).collect();
     assert_eq!(sent.len(), 1);
-    assert_eq!((&sent[0].source, sent[0].needs), (&producer, PeerFeatures::PRODUCER_POLICY_FLOW));
+    assert_eq!((&sent[0].source, sent[0].needs), (&producer, KdsPeerFeatures::PRODUCER_POLICY_FLOW));
     assert!(
         !SyncRecipient {
             zone: Some("east".into()),
-            features: PeerFeatures::HASH_SUFFIX
+            features: KdsPeerFeatures::HASH_SUFFIX
         }
         .sees(&sent[0])
     );
@@ -315,7 +315,7 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
     assert_eq!(name(&thief), None);
     let mut distributor = KdsSnapshotBuilder::new(TO_V3);
     distributor.update(memory.catalog());
-    assert!(matches!(&distributor.problems()[&thief], MappingProblem::Quarantined { owner, .. } if owner == "west"));
+    assert!(matches!(&distributor.problems()[&thief], KdsMappingError::Quarantined { owner, .. } if owner == "west"));
     // Zone east publishes a MeshTrust for west's trust domain that contains only west's own CA. It adds no CA, so it is sent to other
     // zones.
     let copy = from_zone(&memory, "east", Kind::MeshTrust, "copy", &[], trust("west.local", " CA of west\n"));
@@ -350,7 +350,7 @@ fn trust_domain_belongs_to_the_zone_that_published_it_first() {
 #[test]
 fn zone_sends_its_own_resources_under_its_name() {
     let zone: ZoneName = "west".parse().unwrap();
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 2);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 2);
     let own = key(Kind::MeshService, "default", "backend");
     let mut labels = labels_written_at(WritingControlPlane::Zone("west"), &own);
     labels.insert(ZONE.into(), "somewhere-else".into());
@@ -364,7 +364,7 @@ fn zone_sends_its_own_resources_under_its_name() {
     );
     let foreign = key(Kind::MeshTimeout, "default", "from-global");
     memory.put_with(foreign, labels_of(&[(ORIGIN, "global")]), json!({}));
-    let distribution = KdsSnapshotBuilder::new(PeerClass::ToGlobal { zone }).update(memory.catalog());
+    let distribution = KdsSnapshotBuilder::new(KdsPeerClass::ToGlobal { zone }).update(memory.catalog());
     let (_, service) = distribution.of_kind(Kind::MeshService).next().unwrap();
     assert_eq!(&*service.name, "backend-d49vb4d82969fv4f.default");
     let labels = KumaResource::decode(service.bytes.as_ref()).unwrap().meta.unwrap().labels;
@@ -441,7 +441,7 @@ fn route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
     assert_eq!(seen(&memory, &TO_V3, "east", Kind::MeshHTTPRoute).len(), 2);
     let kuma = SyncRecipient {
         zone: Some("east".into()),
-        features: PeerFeatures::HASH_SUFFIX,
+        features: KdsPeerFeatures::HASH_SUFFIX,
     };
     let distribution = KdsSnapshotBuilder::new(TO_V3).update(memory.catalog());
     let sent = distribution.of_kind(Kind::MeshHTTPRoute).filter(|(_, entry)| kuma.sees(entry));
@@ -455,14 +455,14 @@ fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
     spec["rules"][0]["default"]["allow"][0]["method"] = "GET".into();
     memory.put(WritingControlPlane::Global, Kind::MeshTrafficPermission, "default", "reads", spec);
     for (line, count) in [(ReleaseLine::OURS, 1), (ReleaseLine::V3, 0), (ReleaseLine::V2, 0)] {
-        let class = PeerClass::ToZones { hash_suffix: true, line };
+        let class = KdsPeerClass::ToZones { hash_suffix: true, line };
         assert_eq!(seen(&memory, &class, "east", Kind::MeshTrafficPermission).len(), count, "{line:?}");
     }
 }
 
 #[test]
 fn only_zones_that_follow_drains_get_them() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     memory.put(
         WritingControlPlane::Global,
         Kind::Config,
@@ -474,16 +474,16 @@ fn only_zones_that_follow_drains_get_them() {
     let distribution = KdsSnapshotBuilder::new(TO_V3.clone()).update(memory.catalog());
     let older = SyncRecipient {
         zone: Some("west".into()),
-        features: PeerFeatures::PROGRESS.with(PeerFeatures::REQUEST_RULES),
+        features: KdsPeerFeatures::PROGRESS.with(KdsPeerFeatures::REQUEST_RULES),
     };
     assert!(distribution.of_kind(Kind::Config).all(|(_, entry)| !older.sees(entry)));
 }
 
 /// Every class that a zone can choose by what it announces.
-fn classes() -> impl Iterator<Item = PeerClass> {
+fn classes() -> impl Iterator<Item = KdsPeerClass> {
     let releases = ursa_model::capabilities::UrsaRelease::all().map(ReleaseLine::Ursa);
     let lines = releases.chain([ReleaseLine::V2, ReleaseLine::V3]);
-    lines.flat_map(|line| [true, false].map(|hash_suffix| PeerClass::ToZones { hash_suffix, line }))
+    lines.flat_map(|line| [true, false].map(|hash_suffix| KdsPeerClass::ToZones { hash_suffix, line }))
 }
 
 #[test]
@@ -549,8 +549,8 @@ fn limited_secret_is_in_the_streams_digests_and_plans_of_its_zones_only() {
                 assert_eq!(recipient.sees(entry), gets, "{list:?}, {zone}");
                 let sum = all.sum(Kind::Secret, &recipient).unwrap();
                 assert_eq!(
-                    digest::ReceiveDecision::Taken(sum),
-                    if gets { entry.hash } else { digest::ReceiveDecision::Taken(0) }
+                    digest::KdsReceiveDecision::Taken(sum),
+                    if gets { entry.hash } else { digest::KdsReceiveDecision::Taken(0) }
                 );
                 let mut changes = for_zones(&memory.catalog(), &planned);
                 withhold_from(zone, &mut changes);

@@ -5,11 +5,11 @@ use ursa_model::{
     labels::{DELETION_GRACE, ORIGIN, ZONE},
 };
 
-use super::{Draft, EncodedKdsResource, MappingProblem, hashed_name};
-use crate::peer::PeerFeatures;
+use super::{Draft, EncodedKdsResource, KdsMappingError, hashed_name};
+use crate::peer::KdsPeerFeatures;
 
 /// Maps a zone's resource for the global. Only resources created in this zone are sent. They get the zone's label and a hashed name.
-pub(super) fn map(resource: &Resource, zone: &ZoneName) -> Result<Option<EncodedKdsResource>, MappingProblem> {
+pub(super) fn map(resource: &Resource, zone: &ZoneName) -> Result<Option<EncodedKdsResource>, KdsMappingError> {
     if !matches!(resource.label(ORIGIN), None | Some("zone")) {
         return Ok(None);
     }
@@ -25,7 +25,7 @@ pub(super) fn map(resource: &Resource, zone: &ZoneName) -> Result<Option<Encoded
         spec: &resource.spec.value(),
         status: resource.status_value().as_ref().filter(|_| resource.kind().descriptor().has_status),
         from: None,
-        needs: PeerFeatures::default(),
+        needs: KdsPeerFeatures::default(),
         backup: None,
     }
     .finish(Ok)

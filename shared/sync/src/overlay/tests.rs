@@ -8,10 +8,10 @@ use super::*;
 use crate::{
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
     peer::ReleaseLine,
-    testing::{MemoryTiers, key, labels_written_at, put_op},
+    testing::{InMemoryResourceStores, key, labels_written_at, put_op},
 };
 
-const CLASS: PeerClass = PeerClass::ToZones {
+const CLASS: KdsPeerClass = KdsPeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
@@ -22,8 +22,8 @@ fn timeout(seconds: u32) -> Value {
 }
 
 /// Creates a global's store with two policies named `changed` and `deleted`. Both set an idle timeout of 1 s.
-fn global() -> MemoryTiers {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+fn global() -> InMemoryResourceStores {
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for name in ["changed", "deleted"] {
         memory.put(WritingControlPlane::Global, KIND, "default", name, timeout(1));
@@ -45,13 +45,13 @@ fn rollout(phase: &str, wave: usize) -> WriteOp {
     WriteOp::Put(put)
 }
 
-fn zone(name: &str, features: PeerFeatures) -> SyncRecipient {
+fn zone(name: &str, features: KdsPeerFeatures) -> SyncRecipient {
     let zone = Some(name.into());
     SyncRecipient { zone, features }
 }
 
 fn ours(name: &str) -> SyncRecipient {
-    zone(name, PeerFeatures::OURS_IN_NODE)
+    zone(name, KdsPeerFeatures::OURS_IN_NODE)
 }
 
 /// Lists the policies that the recipient gets, each as `NAME TIMEOUT [SHARE]`. `SHARE` is the label that limits a policy to a percentage of
@@ -77,7 +77,7 @@ fn each_zone_gets_the_resource_version_of_its_wave() {
         memory.ops(vec![op]);
         distributor.update(memory.catalog())
     };
-    let stock = zone("east", PeerFeatures::HASH_SUFFIX);
+    let stock = zone("east", KdsPeerFeatures::HASH_SUFFIX);
     let content = after(rollout("Running", 1));
     let both = ["changed 1s out-10", "changed 2s in-10", "created 2s in-10", "deleted 1s out-10"];
     assert_eq!(policies(&content, &ours("east")), both);
@@ -172,6 +172,6 @@ fn zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
     assert!(record.name == "r" && record.changes(&policy("default", "created")));
     assert!(!record.changes(&policy("default", "other")) && !record.changes(&policy("other", "created")));
     assert_eq!(records("Running", ours("west")), []);
-    assert_eq!(records("Running", zone("east", PeerFeatures::HASH_SUFFIX)), [], "a Kuma zone");
+    assert_eq!(records("Running", zone("east", KdsPeerFeatures::HASH_SUFFIX)), [], "a Kuma zone");
     assert_eq!(records("Succeeded", ours("east")), []);
 }

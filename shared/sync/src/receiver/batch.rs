@@ -1,7 +1,7 @@
 //! Turns the changes that were received from a peer into operations on the durable store, updates of the in-memory (observed) resources,
 //! and pending deletions.
 //!
-//! The result is a [`ReceivedBatch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
+//! The result is a [`KdsReceivedBatch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
 //! deletions last. Resources that are already stored unchanged are left out. A version that fails [`validation`] is refused, and the
 //! stored version stays.
 //!
@@ -36,12 +36,12 @@ use ursa_model::{
     labels::DISPLAY_NAME,
     wire::IncomingResource,
 };
-use ursa_state::{GlobalRevision, HistoryId, PutOp, ResourceCatalog, WriteOp, WritePrecondition, observed::ObservedChange, pieces};
+use ursa_state::{GlobalRevision, HistoryId, PutOp, ResourceCatalog, WriteOp, WritePrecondition, observed::ObservedStateChange, pieces};
 
 use super::pending::{OfKind, Pending, Upsert};
 use crate::{
     restored,
-    scope::{KEPT_PREFIX, ReceiverRole},
+    scope::{KEPT_PREFIX, KdsReceiverRole},
 };
 
 /// Kinds whose resources are never deleted just because a grace period has ended. This applies when such a resource is missing from the
@@ -82,10 +82,10 @@ impl PendingDeletions {
 
 /// The changes to store for one or more responses of the peer.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ReceivedBatch {
+pub struct KdsReceivedBatch {
     /// Operations on the durable store: first the upserts, then the deletions.
     pub ops: Vec<WriteOp>,
-    pub observations: Vec<ObservedChange>,
+    pub observations: Vec<ObservedStateChange>,
     /// In a zone: the global's revision to record with this batch, if it is new. While deletions are pending, it may be a placeholder with
     /// an invalid history id. The next stream then also assumes that the global may have lost data.
     pub global: Option<GlobalRevision>,
@@ -98,7 +98,7 @@ pub struct ReceivedBatch {
     pub mentioned: BTreeSet<ResourceKey>,
 }
 
-impl ReceivedBatch {
+impl KdsReceivedBatch {
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty() && self.observations.is_empty() && self.global.is_none()
@@ -112,7 +112,12 @@ impl ReceivedBatch {
 
 /// Builds the batch to store from the received changes in `pending`. It also records in `pending` which resources this end rejects, and
 /// which response contained each resource.
-pub(super) fn build(pending: &mut Pending, site: &ReceiverRole, catalog: &ResourceCatalog, known: Option<GlobalRevision>) -> ReceivedBatch {
+pub(super) fn build(
+    pending: &mut Pending,
+    site: &KdsReceiverRole,
+    catalog: &ResourceCatalog,
+    known: Option<GlobalRevision>,
+) -> KdsReceivedBatch {
     let trusted = match (known, pending.global) {
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
         _ => false,
@@ -120,16 +125,16 @@ pub(super) fn build(pending: &mut Pending, site: &ReceiverRole, catalog: &Resour
     // A global that was restored from a backup or recovered lacks the resources that were created after the backup. The zone must not
     // delete those resources when a grace period ends.
     let other = match (site, known, pending.global) {
-        (ReceiverRole::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
+        (KdsReceiverRole::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
         _ => false,
     };
     let news = pending
         .global
-        .filter(|at| matches!(site, ReceiverRole::Zone) && catalog.durable.global() != Some(*at));
-    let mut batch = ReceivedBatch {
+        .filter(|at| matches!(site, KdsReceiverRole::Zone) && catalog.durable.global() != Some(*at));
+    let mut batch = KdsReceivedBatch {
         global: news,
         peer: pending.global,
-        ..ReceivedBatch::default()
+        ..KdsReceivedBatch::default()
     };
     let mut removals: Vec<ResourceKey> = Vec::new();
     for (kind, of_kind) in &mut pending.kinds {
@@ -193,7 +198,7 @@ pub(super) fn build(pending: &mut Pending, site: &ReceiverRole, catalog: &Resour
     for key in removals.into_iter().rev() {
         match catalog.role.tier(key.kind()) {
             StorageTier::Durable => batch.ops.push(WriteOp::delete(key)),
-            StorageTier::Observed => batch.observations.push(ObservedChange::Delete(key)),
+            StorageTier::Observed => batch.observations.push(ObservedStateChange::Delete(key)),
         }
     }
     batch
@@ -202,7 +207,7 @@ pub(super) fn build(pending: &mut Pending, site: &ReceiverRole, catalog: &Resour
 /// Takes the versions from a backup out of a complete set, if they differ from what this zone has at its later revision `known`.
 fn hold_older(
     of_kind: &mut OfKind,
-    site: &ReceiverRole,
+    site: &KdsReceiverRole,
     catalog: &ResourceCatalog,
     known: GlobalRevision,
 ) -> BTreeMap<ResourceKey, IncomingResource> {
@@ -224,7 +229,7 @@ fn hold_older(
 fn implied(
     kind: Kind,
     of_kind: &OfKind,
-    site: &ReceiverRole,
+    site: &KdsReceiverRole,
     catalog: &ResourceCatalog,
     (trusted, other): (bool, bool),
 ) -> (Vec<ResourceKey>, PendingDeletions) {
@@ -253,12 +258,12 @@ fn implied(
 /// resources are replaced, because otherwise the global's tokens would not work in the zone. A replaced Secret is saved under a name with
 /// [`KEPT_PREFIX`]. Kuma refuses the global's resource instead (`pkg/kds/store/sync.go`).
 fn resolve_name_conflict(
-    site: &ReceiverRole,
+    site: &KdsReceiverRole,
     catalog: &ResourceCatalog,
     stored: &Resource,
     incoming: &IncomingResource,
 ) -> Option<Vec<WriteOp>> {
-    if let ReceiverRole::Global { zone, .. } = site {
+    if let KdsReceiverRole::Global { zone, .. } = site {
         return (stored.zone() == Some(zone.as_str())).then(Vec::new);
     }
     if stored.kind().descriptor().hashed {
@@ -284,22 +289,28 @@ fn resolve_name_conflict(
 }
 
 /// Whether the resource is stored already. In a zone the status is ignored, since it is the zone's own.
-fn same(stored: &Resource, incoming: &IncomingResource, site: &ReceiverRole) -> bool {
+fn same(stored: &Resource, incoming: &IncomingResource, site: &KdsReceiverRole) -> bool {
     let status = match site {
-        ReceiverRole::Zone => true,
-        ReceiverRole::Global { .. } => incoming.status.is_none() || stored.status_value() == incoming.status,
+        KdsReceiverRole::Zone => true,
+        KdsReceiverRole::Global { .. } => incoming.status.is_none() || stored.status_value() == incoming.status,
     };
     status && stored.spec == incoming.spec && stored.labels == incoming.labels
 }
 
-fn put(batch: &mut ReceivedBatch, site: &ReceiverRole, catalog: &ResourceCatalog, stored: Option<&Resource>, incoming: IncomingResource) {
+fn put(
+    batch: &mut KdsReceivedBatch,
+    site: &KdsReceiverRole,
+    catalog: &ResourceCatalog,
+    stored: Option<&Resource>,
+    incoming: IncomingResource,
+) {
     let owner = match site {
-        ReceiverRole::Global { zone, .. } => ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
-        ReceiverRole::Zone => None,
+        KdsReceiverRole::Global { zone, .. } => ResourceKey::new(Kind::Zone, "", zone.as_str()).ok(),
+        KdsReceiverRole::Zone => None,
     };
     let IncomingResource { key, labels, spec, status } = incoming;
     if catalog.role.tier(key.kind()) == StorageTier::Observed {
-        batch.observations.push(ObservedChange::Put {
+        batch.observations.push(ObservedStateChange::Put {
             key,
             labels,
             spec: spec.into(),
@@ -308,7 +319,7 @@ fn put(batch: &mut ReceivedBatch, site: &ReceiverRole, catalog: &ResourceCatalog
         });
         return;
     }
-    let status = if matches!(site, ReceiverRole::Zone) { None } else { status };
+    let status = if matches!(site, KdsReceiverRole::Zone) { None } else { status };
     let mut expect = if stored.is_some() {
         WritePrecondition::Any
     } else {
@@ -317,7 +328,7 @@ fn put(batch: &mut ReceivedBatch, site: &ReceiverRole, catalog: &ResourceCatalog
     // Recreate a MeshTrust whose trust domain changes, because its creation revision decides which zone owns the trust domain.
     let domain = |spec: &serde_json::Value| spec.get("trustDomain").and_then(|d| d.as_str()).map(str::to_ascii_lowercase);
     if key.kind() == Kind::MeshTrust
-        && matches!(site, ReceiverRole::Global { .. })
+        && matches!(site, KdsReceiverRole::Global { .. })
         && stored.is_some_and(|s| s.spec::<MeshTrust>().is_err() || domain(&s.spec) != domain(&spec))
     {
         batch.ops.push(WriteOp::delete(key.clone()));

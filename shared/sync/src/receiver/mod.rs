@@ -26,17 +26,17 @@ use ursa_state::{GlobalRevision, HistoryId, ResourceCatalog};
 
 use crate::{
     FULL_SET_TYPE_URL, PROGRESS_TYPE_URL, RESUMED_TYPE_URL,
-    digest::{self, ResourceHash, StoredDigests},
+    digest::{self, ResourceHash, StoredResourceDigests},
     peer::LocalNodeInfo,
     revision,
-    scope::ReceiverRole,
+    scope::KdsReceiverRole,
 };
 
 pub mod batch;
 mod pending;
 mod read;
 
-pub use batch::{DeletionHoldReason, PendingDeletions, ReceivedBatch};
+pub use batch::{DeletionHoldReason, KdsReceivedBatch, PendingDeletions};
 
 use pending::{Pending, nack_text};
 
@@ -52,7 +52,7 @@ const MAX_TAINTED: usize = 4096;
 
 /// An input of [`KdsReceiver::handle`].
 #[derive(Clone, Debug)]
-pub enum ReceiverEvent {
+pub enum KdsReceiverEvent {
     /// The stream is open.
     Start,
     Response(DeltaDiscoveryResponse),
@@ -70,11 +70,11 @@ pub enum ReceiverEvent {
 
 /// An output of [`KdsReceiver::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ReceiverAction {
+pub enum KdsReceiverAction {
     Send(DeltaDiscoveryRequest),
-    /// Store this, then report the result with [`ReceiverEvent::Stored`] or [`ReceiverEvent::Failed`].
-    Apply(Box<ReceivedBatch>),
-    Report(ReceiverReport),
+    /// Store this, then report the result with [`KdsReceiverEvent::Stored`] or [`KdsReceiverEvent::Failed`].
+    Apply(Box<KdsReceivedBatch>),
+    Report(KdsReceiverReport),
     /// End the stream.
     Close(StreamCloseReason),
 }
@@ -92,7 +92,7 @@ pub enum StreamCloseReason {
 
 /// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReceiverReport {
+pub enum KdsReceiverReport {
     Received {
         kind: Kind,
         resources: usize,
@@ -124,7 +124,7 @@ pub enum ReceiverReport {
 /// Configuration of a receiver.
 #[derive(Clone, Debug)]
 pub struct KdsReceiverConfig {
-    pub site: ReceiverRole,
+    pub site: KdsReceiverRole,
     /// How this end identifies itself in its requests.
     pub identity: LocalNodeInfo,
     /// Kinds to subscribe to.
@@ -154,7 +154,7 @@ pub struct KdsReceiver {
     cluster_id: Option<String>,
     cluster_id_named: bool,
     /// Digests of the resources that this end has stored from the peer.
-    tally: StoredDigests,
+    tally: StoredResourceDigests,
     /// The wire names of the resources that this end currently rejects. A kind with such resources is skipped when digests are compared.
     tainted: BTreeMap<Kind, BTreeSet<String>>,
     /// Kinds whose complete set was requested again because their digests differed from the peer's, and whose digests do not match yet.
@@ -177,7 +177,7 @@ impl KdsReceiver {
     pub fn new(config: KdsReceiverConfig) -> Self {
         let first_seen = config.kinds.iter().map(|k| (*k, false)).collect();
         Self {
-            tally: StoredDigests::new(config.site.clone()),
+            tally: StoredResourceDigests::new(config.site.clone()),
             config,
             first_seen,
             open: Pending::default(),
@@ -195,36 +195,36 @@ impl KdsReceiver {
 
     /// Starts with the digests from an earlier stream, so that they need not be computed from scratch.
     #[must_use]
-    pub fn with_tally(mut self, tally: StoredDigests) -> Self {
+    pub fn with_tally(mut self, tally: StoredResourceDigests) -> Self {
         self.tally = tally;
         self
     }
 
-    /// Handles one event and returns the actions to carry out. `catalog` is the newest state of the local store. With [`ReceiverEvent::Stored`], it must contain the
-    /// stored batch.
-    pub fn handle(&mut self, event: ReceiverEvent, catalog: &ResourceCatalog) -> Vec<ReceiverAction> {
+    /// Handles one event and returns the actions to carry out. `catalog` is the newest state of the local store. With [`KdsReceiverEvent::Stored`],
+    /// it must contain the stored batch.
+    pub fn handle(&mut self, event: KdsReceiverEvent, catalog: &ResourceCatalog) -> Vec<KdsReceiverAction> {
         let mut out = Vec::new();
         if self.closed {
             return out;
         }
         match event {
-            ReceiverEvent::Start => {
+            KdsReceiverEvent::Start => {
                 self.cluster_id = cluster_id(catalog);
                 self.subscribe(&mut out);
             }
-            ReceiverEvent::Response(response) => {
+            KdsReceiverEvent::Response(response) => {
                 if let Err(close) = self.on_response(response, &mut out) {
                     self.closed = true;
-                    out.push(ReceiverAction::Close(close));
+                    out.push(KdsReceiverAction::Close(close));
                     return out;
                 }
                 self.release(catalog, &mut out);
             }
-            ReceiverEvent::Stored { refused } => {
+            KdsReceiverEvent::Stored { refused } => {
                 self.answer(&refused, catalog, &mut out);
                 self.release(catalog, &mut out);
             }
-            ReceiverEvent::GraceOver(keys) => {
+            KdsReceiverEvent::GraceOver(keys) => {
                 let same = self.is_the_same_global(catalog);
                 let by_time = |wait| match wait {
                     DeletionHoldReason::Grace => true,
@@ -234,19 +234,19 @@ impl KdsReceiver {
                 self.remove_pending(|deletions, key| by_time(deletions.wait) && keys.contains(key));
                 self.release(catalog, &mut out);
             }
-            ReceiverEvent::Confirmed(kind) => {
+            KdsReceiverEvent::Confirmed(kind) => {
                 self.remove_pending(|_, key| kind.is_none_or(|kind| kind == key.kind()));
                 self.release(catalog, &mut out);
             }
-            ReceiverEvent::Failed(why) => {
+            KdsReceiverEvent::Failed(why) => {
                 self.closed = true;
-                out.push(ReceiverAction::Close(StreamCloseReason::Store(why)));
+                out.push(KdsReceiverAction::Close(StreamCloseReason::Store(why)));
             }
         }
         out
     }
 
-    /// Whether the caller should read from the stream. If not, check again after the next [`ReceiverEvent::Stored`].
+    /// Whether the caller should read from the stream. If not, check again after the next [`KdsReceiverEvent::Stored`].
     pub fn has_room(&self) -> bool {
         self.storing.is_none() || self.open.bytes + self.ready.bytes < MAX_WAITING
     }
@@ -259,7 +259,7 @@ impl KdsReceiver {
     /// Whether the global has sent the same cluster id as before. A Kuma global reports no history id, but it gets a new cluster id when it
     /// loses its store. So an unchanged cluster id shows that the global has not lost its store.
     fn is_the_same_global(&self, catalog: &ResourceCatalog) -> bool {
-        matches!(self.config.site, ReceiverRole::Zone)
+        matches!(self.config.site, KdsReceiverRole::Zone)
             && self.cluster_id_named
             && self.cluster_id.is_some()
             && self.cluster_id == cluster_id(catalog)
@@ -279,13 +279,13 @@ impl KdsReceiver {
     }
 
     /// Records that the peer reports progress. A zone learns that from response headers, after the stream was opened.
-    pub fn peer_reports_progress(&mut self) -> Vec<ReceiverAction> {
+    pub fn peer_reports_progress(&mut self) -> Vec<KdsReceiverAction> {
         if std::mem::replace(&mut self.config.progress, true) {
             Vec::new()
         } else {
             let ours = self.config.kinds.iter().filter(|kind| kind.descriptor().is_ours);
             let asked = ours.map(|kind| kind.name()).chain([PROGRESS_TYPE_URL]);
-            asked.map(|type_url| ReceiverAction::Send(self.initial(type_url))).collect()
+            asked.map(|type_url| KdsReceiverAction::Send(self.initial(type_url))).collect()
         }
     }
 
@@ -299,19 +299,19 @@ impl KdsReceiver {
     }
 
     /// Subscribes to each type that the peer supports. The subscription to progress markers comes last, to mark the end of the list.
-    fn subscribe(&self, out: &mut Vec<ReceiverAction>) {
+    fn subscribe(&self, out: &mut Vec<KdsReceiverAction>) {
         let known = self
             .config
             .kinds
             .iter()
             .filter(|kind| self.config.progress || !kind.descriptor().is_ours);
-        out.extend(known.map(|kind| ReceiverAction::Send(self.initial(kind.name()))));
+        out.extend(known.map(|kind| KdsReceiverAction::Send(self.initial(kind.name()))));
         if self.config.progress {
-            out.push(ReceiverAction::Send(self.initial(PROGRESS_TYPE_URL)));
+            out.push(KdsReceiverAction::Send(self.initial(PROGRESS_TYPE_URL)));
         }
     }
 
-    fn on_response(&mut self, response: DeltaDiscoveryResponse, out: &mut Vec<ReceiverAction>) -> Result<(), StreamCloseReason> {
+    fn on_response(&mut self, response: DeltaDiscoveryResponse, out: &mut Vec<KdsReceiverAction>) -> Result<(), StreamCloseReason> {
         let protocol = |what: String| StreamCloseReason::Protocol(what);
         let shown = |text: &str| text.chars().take(64).collect::<String>();
         if response.nonce.is_empty() {
@@ -331,7 +331,7 @@ impl KdsReceiver {
             let mut open = std::mem::take(&mut self.open);
             open.mark(at, response.nonce, digests.collect());
             self.ready.append(open);
-            out.push(ReceiverAction::Report(ReceiverReport::UpTo(at)));
+            out.push(KdsReceiverAction::Report(KdsReceiverReport::UpTo(at)));
             return Ok(());
         }
         if response.type_url == RESUMED_TYPE_URL {
@@ -351,7 +351,7 @@ impl KdsReceiver {
         let first = !std::mem::replace(seen, true);
         let resources = response.resources.len() + response.removed_resources.len();
         let pending = self.read(kind, first, response, out)?;
-        out.push(ReceiverAction::Report(ReceiverReport::Received { kind, resources }));
+        out.push(KdsReceiverAction::Report(KdsReceiverReport::Received { kind, resources }));
         if self.config.progress {
             self.open.append(pending);
         } else {
@@ -364,7 +364,7 @@ impl KdsReceiver {
     }
 
     /// Handles the peer's message that the stream resumes from our stored revision. This must be its first message.
-    fn on_resumed(&mut self, text: &str, out: &mut Vec<ReceiverAction>) -> Result<(), StreamCloseReason> {
+    fn on_resumed(&mut self, text: &str, out: &mut Vec<KdsReceiverAction>) -> Result<(), StreamCloseReason> {
         let at = revision::parse(text).filter(|at| self.config.known == Some(*at));
         let (Some(at), true) = (at, self.config.progress && self.first_seen.values().all(|seen| !seen)) else {
             return Err(StreamCloseReason::Protocol(format!(
@@ -375,12 +375,12 @@ impl KdsReceiver {
         for (_, seen) in self.first_seen.iter_mut().filter(|(kind, _)| digest::is_covered(**kind)) {
             *seen = true;
         }
-        out.push(ReceiverAction::Report(ReceiverReport::Resumed(at)));
+        out.push(KdsReceiverAction::Report(KdsReceiverReport::Resumed(at)));
         Ok(())
     }
 
     /// Compares the stored resources with the peer's digests. A kind that differs is requested again.
-    fn check(&mut self, digests: &BTreeMap<Kind, ResourceHash>, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
+    fn check(&mut self, digests: &BTreeMap<Kind, ResourceHash>, catalog: &ResourceCatalog, out: &mut Vec<KdsReceiverAction>) {
         if digests.is_empty() {
             return;
         }
@@ -399,16 +399,16 @@ impl KdsReceiver {
                 continue;
             }
             let repair = self.repaired.insert(*kind);
-            out.push(ReceiverAction::Report(ReceiverReport::Differs { kind: *kind, repair }));
+            out.push(KdsReceiverAction::Report(KdsReceiverReport::Differs { kind: *kind, repair }));
             if repair {
                 self.asked.insert(*kind);
-                out.push(ReceiverAction::Send(self.initial(kind.name())));
+                out.push(KdsReceiverAction::Send(self.initial(kind.name())));
             }
         }
     }
 
     /// Emits the next batch to store, if received changes are ready and no other batch is being stored.
-    fn release(&mut self, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
+    fn release(&mut self, catalog: &ResourceCatalog, out: &mut Vec<KdsReceiverAction>) {
         if self.storing.is_some() || self.ready.is_empty() {
             return;
         }
@@ -417,7 +417,7 @@ impl KdsReceiver {
         let mut batch = batch::build(&mut pending, &self.config.site, catalog, known);
         self.cluster_id_named |= batch.mentioned.iter().any(|k| k.kind() == Kind::Config && k.name() == CLUSTER_ID);
         for (kind, deletions) in batch.deletions.clone() {
-            out.push(ReceiverAction::Report(ReceiverReport::PendingDeletions {
+            out.push(KdsReceiverAction::Report(KdsReceiverReport::PendingDeletions {
                 kind,
                 deletions: deletions.clone(),
             }));
@@ -426,7 +426,7 @@ impl KdsReceiver {
         self.drop_returned(&batch, catalog, out);
         self.update_known_peer(&mut batch);
         // If the zone has a new history id, the global must store that id even if the batch is empty.
-        let identity = matches!(self.config.site, ReceiverRole::Global { .. })
+        let identity = matches!(self.config.site, KdsReceiverRole::Global { .. })
             && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
         self.storing = Some(Storing {
             answers: pending.answers,
@@ -435,13 +435,13 @@ impl KdsReceiver {
         if batch.is_empty() && !identity {
             self.answer(&[], catalog, out);
         } else {
-            out.push(ReceiverAction::Apply(Box::new(batch)));
+            out.push(KdsReceiverAction::Apply(Box::new(batch)));
         }
     }
 
     /// Records the history id and revision of the peer's store, for this stream and the next. It does not while deletions are pending, or
     /// the next stream would conclude that the peer has lost no data, and would carry out those deletions.
-    fn update_known_peer(&mut self, batch: &mut ReceivedBatch) {
+    fn update_known_peer(&mut self, batch: &mut KdsReceivedBatch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
             self.config.known = Some(at);
@@ -456,19 +456,19 @@ impl KdsReceiver {
                 ..known
             };
             self.config.known = Some(unproven);
-            batch.global = Some(unproven).filter(|_| matches!(self.config.site, ReceiverRole::Zone));
+            batch.global = Some(unproven).filter(|_| matches!(self.config.site, KdsReceiverRole::Zone));
         }
     }
 
     /// Cancels the pending deletion of each resource that the peer has sent again or deleted by name, or that is no longer stored.
-    fn drop_returned(&mut self, batch: &ReceivedBatch, catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
+    fn drop_returned(&mut self, batch: &KdsReceivedBatch, catalog: &ResourceCatalog, out: &mut Vec<KdsReceiverAction>) {
         for (kind, deletions) in &mut self.deletions {
             let before = deletions.keys.len();
             let PendingDeletions { keys, from_backup, .. } = deletions;
             from_backup.retain(|key, _| !batch.mentioned.contains(key));
             keys.retain(|key| from_backup.contains_key(key) || (!batch.mentioned.contains(key) && catalog.get(key).is_some()));
             if deletions.keys.len() != before {
-                out.push(ReceiverAction::Report(ReceiverReport::PendingDeletions {
+                out.push(KdsReceiverAction::Report(KdsReceiverReport::PendingDeletions {
                     kind: *kind,
                     deletions: deletions.clone(),
                 }));
@@ -477,7 +477,7 @@ impl KdsReceiver {
     }
 
     /// Sends the ACKs and NACKs for the batch that was just stored.
-    fn answer(&mut self, refused: &[(ResourceKey, String)], catalog: &ResourceCatalog, out: &mut Vec<ReceiverAction>) {
+    fn answer(&mut self, refused: &[(ResourceKey, String)], catalog: &ResourceCatalog, out: &mut Vec<KdsReceiverAction>) {
         let Storing { mut answers, digests } = self.storing.take().unwrap_or_default();
         for (key, why) in refused {
             if let Some((answer, wire_name)) = answers.iter_mut().find_map(|a| a.keys.get(key).cloned().map(|name| (a, name))) {
@@ -501,10 +501,10 @@ impl KdsReceiver {
                 });
                 if let Ok(kind) = request.type_url.parse() {
                     let names = answer.refused.into_iter().map(|(name, _)| name).collect();
-                    out.push(ReceiverAction::Report(ReceiverReport::Refused { kind, names, text }));
+                    out.push(KdsReceiverAction::Report(KdsReceiverReport::Refused { kind, names, text }));
                 }
             }
-            out.push(ReceiverAction::Send(request));
+            out.push(KdsReceiverAction::Send(request));
         }
         self.check(&digests, catalog, out);
     }

@@ -4,7 +4,7 @@ use ursa_model::{Kind, wire};
 use ursa_proto::discovery::DeltaDiscoveryResponse;
 
 use super::{
-    KdsReceiver, ReceiverAction, ReceiverReport, StreamCloseReason,
+    KdsReceiver, KdsReceiverAction, KdsReceiverReport, StreamCloseReason,
     pending::{COST, Pending, Upsert},
 };
 use crate::restored;
@@ -19,7 +19,7 @@ impl KdsReceiver {
         kind: Kind,
         first: bool,
         response: DeltaDiscoveryResponse,
-        out: &mut Vec<ReceiverAction>,
+        out: &mut Vec<KdsReceiverAction>,
     ) -> Result<Pending, StreamCloseReason> {
         let protocol = |name: &str, err: &dyn std::fmt::Display| {
             StreamCloseReason::Protocol(format!("{kind} {:?}: {err}", name.chars().take(128).collect::<String>()))
@@ -81,7 +81,7 @@ impl KdsReceiver {
             }
         }
         if rewritten > 0 {
-            out.push(ReceiverAction::Report(ReceiverReport::Rewritten(rewritten)));
+            out.push(KdsReceiverAction::Report(KdsReceiverReport::Rewritten(rewritten)));
         }
         Ok(pending)
     }

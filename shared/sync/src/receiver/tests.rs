@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{MemoryTiers, each, key, labels_of};
+use crate::testing::{InMemoryResourceStores, each, key, labels_of};
 use serde_json::{Value, json};
 use ursa_model::labels::{DISPLAY_NAME, ORIGIN, WritingControlPlane, ZONE};
 use ursa_model::wire;
@@ -19,7 +19,7 @@ fn at(revision: u64) -> GlobalRevision {
     }
 }
 
-fn receiver(site: ReceiverRole, progress: bool, known: Option<GlobalRevision>) -> KdsReceiver {
+fn receiver(site: KdsReceiverRole, progress: bool, known: Option<GlobalRevision>) -> KdsReceiver {
     let kinds = vec![
         Kind::Mesh,
         Kind::Config,
@@ -43,8 +43,8 @@ fn receiver(site: ReceiverRole, progress: bool, known: Option<GlobalRevision>) -
     })
 }
 
-fn global_site() -> ReceiverRole {
-    ReceiverRole::Global {
+fn global_site() -> KdsReceiverRole {
+    KdsReceiverRole::Global {
         zone: "east".parse().unwrap(),
         prefix_names: false,
     }
@@ -72,8 +72,8 @@ fn address(name: &str, origin: &str) -> Resource {
     )
 }
 
-fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str]) -> ReceiverEvent {
-    ReceiverEvent::Response(DeltaDiscoveryResponse {
+fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str]) -> KdsReceiverEvent {
+    KdsReceiverEvent::Response(DeltaDiscoveryResponse {
         type_url: kind.into(),
         nonce: nonce.into(),
         resources,
@@ -82,8 +82,8 @@ fn response(kind: &str, nonce: &str, resources: Vec<Resource>, removed: &[&str])
     })
 }
 
-fn marker(revision: u64, nonce: &str) -> ReceiverEvent {
-    ReceiverEvent::Response(DeltaDiscoveryResponse {
+fn marker(revision: u64, nonce: &str) -> KdsReceiverEvent {
+    KdsReceiverEvent::Response(DeltaDiscoveryResponse {
         type_url: PROGRESS_TYPE_URL.into(),
         nonce: nonce.into(),
         system_version_info: crate::revision::format(at(revision)),
@@ -91,13 +91,13 @@ fn marker(revision: u64, nonce: &str) -> ReceiverEvent {
     })
 }
 
-fn stored() -> ReceiverEvent {
-    ReceiverEvent::Stored { refused: vec![] }
+fn stored() -> KdsReceiverEvent {
+    KdsReceiverEvent::Stored { refused: vec![] }
 }
 
-fn batch(actions: &[ReceiverAction]) -> Option<ReceivedBatch> {
+fn batch(actions: &[KdsReceiverAction]) -> Option<KdsReceivedBatch> {
     actions.iter().find_map(|a| {
-        if let ReceiverAction::Apply(b) = a {
+        if let KdsReceiverAction::Apply(b) = a {
             Some((**b).clone())
         } else {
             None
@@ -105,9 +105,9 @@ fn batch(actions: &[ReceiverAction]) -> Option<ReceivedBatch> {
     })
 }
 
-fn answers(actions: &[ReceiverAction]) -> Vec<(String, String, Option<String>)> {
-    let answer = |a: &ReceiverAction| match a {
-        ReceiverAction::Send(m) => Some((
+fn answers(actions: &[KdsReceiverAction]) -> Vec<(String, String, Option<String>)> {
+    let answer = |a: &KdsReceiverAction| match a {
+        KdsReceiverAction::Send(m) => Some((
             m.type_url.clone(),
             m.response_nonce.clone(),
             m.error_detail.as_ref().map(|e| e.message.clone()),
@@ -117,7 +117,7 @@ fn answers(actions: &[ReceiverAction]) -> Vec<(String, String, Option<String>)> 
     actions.iter().filter_map(answer).collect()
 }
 
-fn put_keys(batch: &ReceivedBatch) -> Vec<&str> {
+fn put_keys(batch: &KdsReceivedBatch) -> Vec<&str> {
     batch
         .ops
         .iter()
@@ -126,7 +126,7 @@ fn put_keys(batch: &ReceivedBatch) -> Vec<&str> {
         .collect()
 }
 
-fn delete_keys(batch: &ReceivedBatch) -> Vec<&str> {
+fn delete_keys(batch: &KdsReceivedBatch) -> Vec<&str> {
     batch
         .ops
         .iter()
@@ -136,7 +136,7 @@ fn delete_keys(batch: &ReceivedBatch) -> Vec<&str> {
 }
 
 /// Writes a batch to the test store, as the I/O loop in `driver` does.
-fn store(memory: &MemoryTiers, batch: &ReceivedBatch) {
+fn store(memory: &InMemoryResourceStores, batch: &KdsReceivedBatch) {
     if !batch.ops.is_empty() || batch.global.is_some() {
         memory.change(each(batch.ops.clone(), batch.global));
     }
@@ -145,12 +145,12 @@ fn store(memory: &MemoryTiers, batch: &ReceivedBatch) {
 
 #[test]
 fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, true, None);
-    let actions = receiver.handle(ReceiverEvent::Start, &memory.catalog());
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
+    let actions = receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     let sent: Vec<_> = actions
         .iter()
-        .filter_map(|a| if let ReceiverAction::Send(m) = a { Some(m) } else { None })
+        .filter_map(|a| if let KdsReceiverAction::Send(m) = a { Some(m) } else { None })
         .collect();
     assert_eq!(sent.len(), 9);
     assert!(
@@ -166,8 +166,8 @@ fn subscriptions_carry_the_node_and_progress_is_subscribed_last() {
 
 #[test]
 fn kuma_peer_response_is_acked_once_stored() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global"), address("own", "zone")], &[]),
         &memory.catalog(),
@@ -206,8 +206,8 @@ fn kuma_peer_response_is_acked_once_stored() {
 
 #[test]
 fn batch_is_released_only_at_its_progress_marker() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, true, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
     assert!(
         batch(&receiver.handle(
             response("Mesh", "1", vec![resource(Kind::Mesh, "default", &[], json!({}))], &[]),
@@ -245,13 +245,13 @@ fn batch_is_released_only_at_its_progress_marker() {
 
 #[test]
 fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     memory.put_with(
         key(Kind::MeshZoneAddress, "default", "bad"),
         labels_of(&[(ORIGIN, "global")]),
         json!({"address": "127.0.0.1", "port": 1}),
     );
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     let bad = resource(
         Kind::MeshZoneAddress,
         "bad",
@@ -273,8 +273,8 @@ fn invalid_resource_is_skipped_and_named_and_its_stored_copy_stays() {
 
 #[test]
 fn resource_rejected_by_the_store_is_nacked() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, true, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
@@ -285,14 +285,14 @@ fn resource_rejected_by_the_store_is_nacked() {
     );
     receiver.handle(marker(1, "3"), &memory.catalog());
     let refused = vec![(key(Kind::MeshZoneAddress, "default", "b"), "no".to_owned())];
-    let acks = answers(&receiver.handle(ReceiverEvent::Stored { refused }, &memory.catalog()));
+    let acks = answers(&receiver.handle(KdsReceiverEvent::Stored { refused }, &memory.catalog()));
     assert_eq!(acks[0].2, None);
     assert_eq!(acks[1].2.as_deref(), Some("user error: b.default: no"));
 }
 
 #[test]
 fn zone_can_change_only_its_own_resources_at_the_global() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     memory.put(
         WritingControlPlane::Global,
@@ -332,7 +332,7 @@ fn zone_can_change_only_its_own_resources_at_the_global() {
     let WriteOp::Put(put) = &released.ops[0] else { panic!() };
     assert_eq!((put.labels[ZONE].as_str(), put.labels[ORIGIN].as_str()), ("east", "zone"));
     assert_eq!(put.owner, Some(key(Kind::Zone, "", "east")));
-    assert!(actions.contains(&ReceiverAction::Report(ReceiverReport::Rewritten(3))));
+    assert!(actions.contains(&KdsReceiverAction::Report(KdsReceiverReport::Rewritten(3))));
     store(&memory, &released);
     let acks = answers(&receiver.handle(stored(), &memory.catalog()));
     let text = acks[0].2.clone().unwrap();
@@ -346,7 +346,7 @@ fn zone_can_change_only_its_own_resources_at_the_global() {
 /// zone's previous global.
 #[test]
 fn zone_replaces_its_imported_resources_at_the_global() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let imported = key(Kind::MeshZoneAddress, "default", "imported");
     let marked = labels_of(&[(ORIGIN, "global"), (ZONE, "east")]);
@@ -365,9 +365,9 @@ fn zone_replaces_its_imported_resources_at_the_global() {
 
 #[test]
 fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(
-        ReceiverRole::Global {
+        KdsReceiverRole::Global {
             zone: "east".parse().unwrap(),
             prefix_names: true,
         },
@@ -386,7 +386,7 @@ fn names_from_a_zone_without_hash_suffix_get_a_zone_prefix() {
 
 #[test]
 fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     let dataplane = |name: &str| {
         resource(
             Kind::Dataplane,
@@ -407,13 +407,17 @@ fn observed_kinds_skip_the_log_and_initial_sync_deletes_at_once() {
     let released = batch(&second.handle(response("Dataplane", "1", vec![dataplane("a")], &[]), &memory.catalog())).unwrap();
     assert_eq!(
         released.observations,
-        [ursa_state::observed::ObservedChange::Delete(key(Kind::Dataplane, "default", "b"))]
+        [ursa_state::observed::ObservedStateChange::Delete(key(
+            Kind::Dataplane,
+            "default",
+            "b"
+        ))]
     );
 }
 
 #[test]
 fn changed_trust_domain_recreates_the_mesh_trust() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     memory.put(WritingControlPlane::Global, Kind::Zone, "", "east", json!({}));
     let trust = |domain: &str, ca: &str| {
         let pem = format!("-----BEGIN CERTIFICATE-----\n{ca}\n-----END CERTIFICATE-----");
@@ -446,15 +450,15 @@ fn changed_trust_domain_recreates_the_mesh_trust() {
 
 #[test]
 fn already_stored_resources_are_acked_without_a_write() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut first = receiver(ReceiverRole::Zone, false, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut first = receiver(KdsReceiverRole::Zone, false, None);
     let released = batch(&first.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
     ))
     .unwrap();
     store(&memory, &released);
-    let mut second = receiver(ReceiverRole::Zone, false, None);
+    let mut second = receiver(KdsReceiverRole::Zone, false, None);
     let actions = second.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
@@ -465,21 +469,21 @@ fn already_stored_resources_are_acked_without_a_write() {
 
 #[test]
 fn store_that_fails_ends_the_stream() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),
     );
     assert_eq!(
-        receiver.handle(ReceiverEvent::Failed("disk".into()), &memory.catalog()),
-        [ReceiverAction::Close(StreamCloseReason::Store("disk".into()))]
+        receiver.handle(KdsReceiverEvent::Failed("disk".into()), &memory.catalog()),
+        [KdsReceiverAction::Close(StreamCloseReason::Store("disk".into()))]
     );
 }
 
 #[test]
 fn large_batches_are_cut_for_the_log() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     let mut receiver = receiver(global_site(), false, None);
     let resources = (0..100).map(|i| {
         resource(

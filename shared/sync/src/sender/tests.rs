@@ -1,34 +1,34 @@
 use super::*;
 use crate::{
     distribution::KdsSnapshotBuilder,
-    mapping::PeerClass,
-    peer::{PeerFeatures, ReleaseLine},
-    testing::MemoryTiers,
+    mapping::KdsPeerClass,
+    peer::{KdsPeerFeatures, ReleaseLine},
+    testing::InMemoryResourceStores,
 };
 use serde_json::json;
 use ursa_model::labels::WritingControlPlane;
 use ursa_state::ControlPlaneRole;
 
-const CLASS: PeerClass = PeerClass::ToZones {
+const CLASS: KdsPeerClass = KdsPeerClass::ToZones {
     hash_suffix: true,
     line: ReleaseLine::V3,
 };
 
 struct Bench {
-    memory: MemoryTiers,
+    memory: InMemoryResourceStores,
     distributor: KdsSnapshotBuilder,
     sender: KdsSender,
 }
 
 impl Bench {
     fn new() -> Self {
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 7);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 7);
         memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         let config = KdsSenderConfig {
             identifier: "global".into(),
             recipient: SyncRecipient {
                 zone: Some("east".into()),
-                features: PeerFeatures::OURS_IN_NODE,
+                features: KdsPeerFeatures::OURS_IN_NODE,
             },
             kinds: CLASS.kinds().collect(),
             announce_idle: true,
@@ -54,7 +54,7 @@ impl Bench {
 
     fn content(&mut self) -> Vec<DeltaDiscoveryResponse> {
         let content = self.distributor.update(self.memory.catalog());
-        sent(self.sender.handle(SenderEvent::Content(content)))
+        sent(self.sender.handle(KdsSenderEvent::Content(content)))
     }
 
     fn ask(&mut self, type_url: &str) -> Vec<DeltaDiscoveryResponse> {
@@ -63,11 +63,11 @@ impl Bench {
             resource_names_subscribe: vec!["*".into()],
             ..Default::default()
         };
-        sent(self.sender.handle(SenderEvent::Request(request)))
+        sent(self.sender.handle(KdsSenderEvent::Request(request)))
     }
 
-    fn answer(&mut self, response: &DeltaDiscoveryResponse, error: Option<&str>) -> Vec<SenderAction> {
-        self.sender.handle(SenderEvent::Request(DeltaDiscoveryRequest {
+    fn answer(&mut self, response: &DeltaDiscoveryResponse, error: Option<&str>) -> Vec<KdsSenderAction> {
+        self.sender.handle(KdsSenderEvent::Request(DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
             error_detail: error.map(|e| ursa_proto::discovery::ErrorDetail {
@@ -79,10 +79,10 @@ impl Bench {
     }
 }
 
-fn sent(actions: Vec<SenderAction>) -> Vec<DeltaDiscoveryResponse> {
+fn sent(actions: Vec<KdsSenderAction>) -> Vec<DeltaDiscoveryResponse> {
     actions
         .into_iter()
-        .filter_map(|a| if let SenderAction::Send(m) = a { Some(m) } else { None })
+        .filter_map(|a| if let KdsSenderAction::Send(m) = a { Some(m) } else { None })
         .collect()
 }
 
@@ -119,12 +119,12 @@ fn unknown_types_get_no_response() {
         ..Default::default()
     };
     assert_eq!(
-        bench.sender.handle(SenderEvent::Request(unknown.clone())),
-        [SenderAction::Report(SenderReport::Unknown {
+        bench.sender.handle(KdsSenderEvent::Request(unknown.clone())),
+        [KdsSenderAction::Report(KdsSenderReport::Unknown {
             type_url: "TrafficRoute".into()
         })]
     );
-    assert!(bench.sender.handle(SenderEvent::Request(unknown)).is_empty());
+    assert!(bench.sender.handle(KdsSenderEvent::Request(unknown)).is_empty());
     assert!(bench.ask("Dataplane").is_empty(), "a kind of the other direction");
     assert!(bench.ask("Zone").is_empty());
 }
@@ -176,7 +176,7 @@ fn peer_with_progress_gets_rounds_that_end_in_a_marker() {
     assert_eq!(idle.iter().map(|r| r.type_url.as_str()).collect::<Vec<_>>(), [PROGRESS_TYPE_URL]);
     assert!(bench.content().is_empty(), "once per revision");
     let stored = bench.answer(&round[1], None);
-    assert!(stored.contains(&SenderAction::Report(SenderReport::StoredUpTo(at))));
+    assert!(stored.contains(&KdsSenderAction::Report(KdsSenderReport::StoredUpTo(at))));
 }
 
 #[test]
@@ -210,14 +210,14 @@ fn nack_that_names_its_resource_blames_it_alone() {
     let actions = bench.answer(&first, Some("user error: bad.: not to my taste"));
     assert_eq!(
         actions,
-        [SenderAction::Report(SenderReport::Nacked {
+        [KdsSenderAction::Report(KdsSenderReport::Nacked {
             kind: Kind::Mesh,
             names: vec!["bad.".into()],
             text: "user error: bad.: not to my taste".into()
         })]
     );
     assert!(bench.sender.wants_retry());
-    let again = sent(bench.sender.handle(SenderEvent::Retry));
+    let again = sent(bench.sender.handle(KdsSenderEvent::Retry));
     assert_eq!(again.len(), 1);
     assert_eq!(names(&again[0]), ["bad."]);
     bench.answer(&again[0], None);
@@ -240,7 +240,7 @@ fn nack_without_names_is_bisected_to_the_bad_resource() {
         let bad = names(&response).contains(&"d.");
         let actions = bench.answer(&response, bad.then_some("something is wrong"));
         for action in &actions {
-            if let SenderAction::Report(SenderReport::Nacked { names, .. }) = action {
+            if let KdsSenderAction::Report(KdsSenderReport::Nacked { names, .. }) = action {
                 blamed.extend(names.clone());
             }
         }
@@ -272,7 +272,7 @@ fn stock(bench: &mut Bench, stock_bytes: usize) {
     let config = KdsSenderConfig {
         recipient: SyncRecipient {
             zone: Some("east".into()),
-            features: PeerFeatures::HASH_SUFFIX,
+            features: KdsPeerFeatures::HASH_SUFFIX,
         },
         stock_bytes,
         ..bench.sender.config.clone()
@@ -289,10 +289,10 @@ fn oversized_initial_sync_for_a_kuma_peer_is_reported_and_withheld() {
     }
     assert_eq!(bench.ask("MeshTimeout").len() + bench.ask("Mesh").len(), 0);
     let content = bench.distributor.update(bench.memory.catalog());
-    let actions = bench.sender.handle(SenderEvent::Content(content));
+    let actions = bench.sender.handle(KdsSenderEvent::Content(content));
     let too_large: Vec<_> = actions
         .iter()
-        .filter(|a| matches!(a, SenderAction::Report(SenderReport::TooLarge { kind: Kind::Mesh, bytes }) if *bytes > 1000))
+        .filter(|a| matches!(a, KdsSenderAction::Report(KdsSenderReport::TooLarge { kind: Kind::Mesh, bytes }) if *bytes > 1000))
         .collect();
     assert_eq!(too_large.len(), 1);
     assert_eq!(
@@ -305,9 +305,9 @@ fn oversized_initial_sync_for_a_kuma_peer_is_reported_and_withheld() {
     assert!(
         bench
             .sender
-            .handle(SenderEvent::Content(content))
+            .handle(KdsSenderEvent::Content(content))
             .iter()
-            .all(|a| matches!(a, SenderAction::Report(SenderReport::SentUpTo(_))))
+            .all(|a| matches!(a, KdsSenderAction::Report(KdsSenderReport::SentUpTo(_))))
     );
     for n in 1..20 {
         bench.memory.delete(Kind::Mesh, "", &format!("mesh-{n}"));
@@ -322,7 +322,12 @@ fn changes_reach_a_kuma_peer_one_chunk_at_a_time() {
     stock(&mut bench, 1000);
     bench.ask("Mesh");
     let first = bench.content();
-    assert!(bench.answer(&first[0], None).iter().all(|a| matches!(a, SenderAction::Report(_))));
+    assert!(
+        bench
+            .answer(&first[0], None)
+            .iter()
+            .all(|a| matches!(a, KdsSenderAction::Report(_)))
+    );
     for n in 0..20 {
         bench.mesh(&format!("mesh-{n:02}"));
     }
@@ -378,9 +383,9 @@ fn revision_without_changes_for_the_peer_is_reported_as_stored() {
     };
     let content = |bench: &mut Bench| {
         let content = bench.distributor.update(bench.memory.catalog());
-        bench.sender.handle(SenderEvent::Content(content))
+        bench.sender.handle(KdsSenderEvent::Content(content))
     };
-    let stored = |actions: &[SenderAction], at| actions.contains(&SenderAction::Report(SenderReport::StoredUpTo(at)));
+    let stored = |actions: &[KdsSenderAction], at| actions.contains(&KdsSenderAction::Report(KdsSenderReport::StoredUpTo(at)));
     let idle = filtered(&bench, "1");
     let actions = content(&mut bench);
     assert!(
@@ -409,7 +414,7 @@ fn revision_without_changes_for_the_peer_is_reported_as_stored() {
 /// validation has stored it.
 #[test]
 fn stream_resumes_although_the_peer_rejects_a_resource() {
-    use crate::digest::ReceiveDecision;
+    use crate::digest::KdsReceiveDecision;
     let mut bench = Bench::new();
     bench.mesh("good");
     let labels = ursa_model::labels::computed(
@@ -429,8 +434,8 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
     let (mut taken, mut as_it_stands) = (0_u128, 0_u128);
     for (_, entry) in kinds.iter().flat_map(|kind| shown.of_kind(*kind)) {
         match entry.hash {
-            ReceiveDecision::Taken(hash) => taken = taken.wrapping_add(hash),
-            ReceiveDecision::Refused(hash) => as_it_stands = hash,
+            KdsReceiveDecision::Taken(hash) => taken = taken.wrapping_add(hash),
+            KdsReceiveDecision::Refused(hash) => as_it_stands = hash,
         }
     }
     assert!(taken != 0 && as_it_stands != 0);
@@ -441,7 +446,7 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
         let held = shown.held_by(&kinds, &recipient, sum).unwrap();
         let mut sender = KdsSender::new(bench.sender.config.clone());
         sender.resume(held);
-        sender.handle(SenderEvent::Content(shown.clone()));
+        sender.handle(KdsSenderEvent::Content(shown.clone()));
         let mut messages = Vec::new();
         for type_url in ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL] {
             let request = DeltaDiscoveryRequest {
@@ -449,7 +454,7 @@ fn stream_resumes_although_the_peer_rejects_a_resource() {
                 resource_names_subscribe: vec!["*".into()],
                 ..Default::default()
             };
-            messages.extend(sent(sender.handle(SenderEvent::Request(request))));
+            messages.extend(sent(sender.handle(KdsSenderEvent::Request(request))));
         }
         assert_eq!(messages.first().map(|m| m.type_url.as_str()), Some(crate::RESUMED_TYPE_URL));
         let again: Vec<&str> = messages
@@ -472,9 +477,9 @@ fn paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
     let first = bench.content();
     assert_eq!(first.iter().map(names).collect::<Vec<_>>(), [["a."]]);
     assert!(sent(bench.answer(&first[0], None)).is_empty() && bench.ask("MeshTimeout").is_empty());
-    let second = sent(bench.sender.handle(SenderEvent::Room));
+    let second = sent(bench.sender.handle(KdsSenderEvent::Room));
     assert_eq!(second.iter().map(names).collect::<Vec<_>>(), [["b."]]);
-    let rest = sent(bench.sender.handle(SenderEvent::Room));
+    let rest = sent(bench.sender.handle(KdsSenderEvent::Room));
     let types: Vec<&str> = rest.iter().map(|response| response.type_url.as_str()).collect();
     assert_eq!(types, ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL]);
     assert!(!bench.sender.wants_room());
@@ -490,12 +495,12 @@ fn marker_has_changed_digests_and_all_after_a_heartbeat() {
     assert_eq!(names(&marker(&mut bench)), ["Mesh", "MeshTimeout"]);
     bench.mesh("second");
     assert_eq!(names(&marker(&mut bench)), ["Mesh"]);
-    assert!(bench.sender.handle(SenderEvent::Heartbeat).is_empty(), "answers are outstanding");
+    assert!(bench.sender.handle(KdsSenderEvent::Heartbeat).is_empty(), "answers are outstanding");
     bench.mesh("third");
     let last = marker(&mut bench);
     assert_eq!(names(&last), ["Mesh", "MeshTimeout"]);
     assert!(sent(bench.answer(&last, None)).is_empty());
-    let of_heartbeat = sent(bench.sender.handle(SenderEvent::Heartbeat)).remove(0);
+    let of_heartbeat = sent(bench.sender.handle(KdsSenderEvent::Heartbeat)).remove(0);
     assert_eq!(names(&of_heartbeat), ["Mesh", "MeshTimeout"]);
     assert_eq!(bench.answer(&of_heartbeat, None), [], "the peer has stored nothing new");
 }

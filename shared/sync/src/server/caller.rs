@@ -9,7 +9,7 @@ use ursa_state::GlobalRevision;
 
 use crate::{
     digest::{self, ResourceHash},
-    peer::{INSTANCE_HEADER, PeerFeatures, RESUME_HEADER, SESSION_HEADER},
+    peer::{INSTANCE_HEADER, KdsPeerFeatures, RESUME_HEADER, SESSION_HEADER},
     ports::{ZoneAuth, ZoneAuthDenied},
     revision,
 };
@@ -26,7 +26,7 @@ pub(super) struct Caller {
     /// The session number of the zone's process. A later connection of the same process has a higher number. It is 0 for stock Kuma zones.
     pub(super) session: u64,
     /// The features in the gRPC metadata. The features in the node metadata arrive later, with the first request.
-    pub(super) features: PeerFeatures,
+    pub(super) features: KdsPeerFeatures,
     /// The revision and the digest over all kinds that the zone says it has stored.
     pub(super) resume: Option<(GlobalRevision, ResourceHash)>,
     pub(super) token: Option<RedactedValue<String>>,
@@ -67,7 +67,7 @@ impl Caller {
             zone,
             instance: text(INSTANCE_HEADER).unwrap_or_default().chars().take(MAX_INSTANCE).collect(),
             session: text(SESSION_HEADER).and_then(|n| n.parse().ok()).unwrap_or_default(),
-            features: PeerFeatures::from_names(features),
+            features: KdsPeerFeatures::from_names(features),
             resume: text(RESUME_HEADER).and_then(resume),
             token: token.map(|token| RedactedValue::new(token.to_owned())),
             accepted,
@@ -129,7 +129,11 @@ mod tests {
             (caller.zone.as_str(), caller.token.is_some(), caller.compressed),
             ("east", true, true)
         );
-        assert!(caller.features.contains(PeerFeatures::PROGRESS.with(PeerFeatures::HASH_SUFFIX)));
+        assert!(
+            caller
+                .features
+                .contains(KdsPeerFeatures::PROGRESS.with(KdsPeerFeatures::HASH_SUFFIX))
+        );
         assert!(Caller::of(&metadata(&[("client-id", "east"), ("authorization", "t")]), &Only("t")).is_ok());
     }
 

@@ -25,14 +25,14 @@ use super::{
     insight::Count,
 };
 use crate::{
-    claims::ClaimGuard,
+    claims::KdsStreamClaimGuard,
     digest,
     distribution::KdsSnapshot,
     driver::{self, End, Wire},
-    mapping::{PeerClass, SyncRecipient},
+    mapping::{KdsPeerClass, SyncRecipient},
     metrics::SyncMetrics,
-    peer::{PeerFeatures, PeerInfo, ReleaseLine},
-    sender::{CHUNK_BYTES, KdsSender, KdsSenderConfig, STOCK_BYTES, SenderReport},
+    peer::{KdsPeerFeatures, KdsPeerInfo, ReleaseLine},
+    sender::{CHUNK_BYTES, KdsSender, KdsSenderConfig, KdsSenderReport, STOCK_BYTES},
     storing,
 };
 
@@ -42,7 +42,7 @@ const WITHOUT_MTLS: (&str, &str) = ("ursa.io/mesh-mtls", "not-needed");
 pub(super) async fn run(
     inner: Arc<Inner>,
     caller: Caller,
-    claim: ClaimGuard,
+    claim: KdsStreamClaimGuard,
     mut admission: Admission,
     inbound: Streaming<DeltaDiscoveryRequest>,
     tx: mpsc::Sender<Result<DeltaDiscoveryResponse, Status>>,
@@ -90,7 +90,7 @@ async fn serve(
         Ok(None) => return End::PeerClosed.status(),
         Err(status) => return status,
     };
-    let peer = PeerInfo::of(first.node.as_ref());
+    let peer = KdsPeerInfo::of(first.node.as_ref());
     if peer.line() == ReleaseLine::V2 && !may_lose_mtls(inner, caller.zone.as_str()) {
         let (zone, (label, value)) = (&caller.zone, WITHOUT_MTLS);
         let why = format!(
@@ -100,8 +100,8 @@ async fn serve(
         warn!(error = why, "cannot send resources to the zone");
         return Status::failed_precondition(why);
     }
-    let class = PeerClass::ToZones {
-        hash_suffix: peer.features.contains(PeerFeatures::HASH_SUFFIX),
+    let class = KdsPeerClass::ToZones {
+        hash_suffix: peer.features.contains(KdsPeerFeatures::HASH_SUFFIX),
         line: peer.line(),
     };
     let mut sender = KdsSender::new(KdsSenderConfig {
@@ -118,7 +118,7 @@ async fn serve(
     let contents = inner.hub.subscribe(&class);
     let resumed = peer
         .features
-        .contains(PeerFeatures::PROGRESS)
+        .contains(KdsPeerFeatures::PROGRESS)
         .then(|| held(inner, caller, &class, sender.recipient()))
         .flatten();
     let from = resumed.as_ref().map(|d| d.at().revision);
@@ -126,8 +126,8 @@ async fn serve(
         sender.resume(held);
     }
     let connected = Connected::new(inner, caller, &peer);
-    info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(PeerFeatures::PROGRESS), from, "the zone is connected");
-    let observe = |report: SenderReport| connected.observe(report);
+    info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(KdsPeerFeatures::PROGRESS), from, "the zone is connected");
+    let observe = |report: KdsSenderReport| connected.observe(report);
     let wire = Wire { outbound: tx, wrap: Ok };
     driver::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
         .await
@@ -147,7 +147,7 @@ fn may_lose_mtls(inner: &Inner, zone: &str) -> bool {
 }
 
 /// Returns the content from which the zone can resume. Returns `None` unless the zone's digest matches the content at its revision.
-fn held(inner: &Inner, caller: &Caller, class: &PeerClass, recipient: &SyncRecipient) -> Option<KdsSnapshot> {
+fn held(inner: &Inner, caller: &Caller, class: &KdsPeerClass, recipient: &SyncRecipient) -> Option<KdsSnapshot> {
     let (at, claimed) = caller.resume?;
     let covered: Vec<Kind> = class.kinds().filter(|k| digest::is_covered(*k)).collect();
     inner.hub.at(class, at)?.seen_by(recipient).held_by(&covered, recipient, claimed)
@@ -195,7 +195,7 @@ struct Connected<'a> {
 }
 
 impl<'a> Connected<'a> {
-    fn new(inner: &'a Inner, caller: &'a Caller, peer: &PeerInfo) -> Self {
+    fn new(inner: &'a Inner, caller: &'a Caller, peer: &KdsPeerInfo) -> Self {
         let subscription = inner.insights.opened(&caller.zone, peer, caller.token.is_some());
         inner.parts.metrics.announce(caller.zone.as_str());
         inner
@@ -211,24 +211,24 @@ impl<'a> Connected<'a> {
         }
     }
 
-    fn observe(&self, report: SenderReport) {
+    fn observe(&self, report: KdsSenderReport) {
         let zone = &self.caller.zone;
         let metrics = &self.inner.parts.metrics;
         match report {
-            SenderReport::Sent { kind, resources } => {
+            KdsSenderReport::Sent { kind, resources } => {
                 metrics
                     .resources_sent
                     .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                     .inc_by(resources as u64);
                 self.inner.insights.count(zone, kind, Count::Sent);
             }
-            SenderReport::Acked { kind } => self.inner.insights.count(zone, kind, Count::Acknowledged),
-            SenderReport::Nacked { kind, names, text } => {
+            KdsSenderReport::Acked { kind } => self.inner.insights.count(zone, kind, Count::Acknowledged),
+            KdsSenderReport::Nacked { kind, names, text } => {
                 warn!(type_url = %kind, resources = ?names, error = text, "the zone refused resources");
                 metrics.nacks.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
                 self.inner.insights.count(zone, kind, Count::Rejected);
             }
-            SenderReport::Refusing { resources, has_more } => {
+            KdsSenderReport::Refusing { resources, has_more } => {
                 let catalog = self.inner.parts.source.peek();
                 let refused = resources.iter().map(|key| RefusedResource {
                     kind: key.kind().name().to_owned(),
@@ -239,20 +239,20 @@ impl<'a> Connected<'a> {
                 });
                 self.inner.insights.refusing(zone, refused.collect(), has_more);
             }
-            SenderReport::SentUpTo(at) => {
+            KdsSenderReport::SentUpTo(at) => {
                 self.inner
                     .parts
                     .stages
                     .record(SENT, &at.history.to_string(), at.revision, zone.as_str());
                 self.inner.update_progress(zone, |p| p.sent = Some(at));
             }
-            SenderReport::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
-            SenderReport::AskedAgain { kind } => {
+            KdsSenderReport::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
+            KdsSenderReport::AskedAgain { kind } => {
                 warn!(type_url = %kind, "the zone's copy of this type differs: sending a full sync");
                 metrics.differences.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
             }
-            SenderReport::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),
-            SenderReport::TooLarge { kind, bytes } => {
+            KdsSenderReport::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),
+            KdsSenderReport::TooLarge { kind, bytes } => {
                 tracing::error!(type_url = %kind, bytes, limit = STOCK_BYTES, "cannot sync this type to the zone: the initial response exceeds Kuma's message limit");
                 metrics.too_large.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
             }

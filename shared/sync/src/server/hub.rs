@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{Kind, ResourceKey, Timestamp, kind::StorageTier};
-use ursa_state::{ControlPlaneRole, GlobalRevision, ResourceCatalog, observed::ObservedChange};
+use ursa_state::{ControlPlaneRole, GlobalRevision, ResourceCatalog, observed::ObservedStateChange};
 
 use crate::{
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
     driver::Contents,
-    mapping::{MappingProblem, PeerClass},
+    mapping::{KdsMappingError, KdsPeerClass},
     metrics::SyncMetrics,
     ports::ResourceSource,
 };
@@ -27,8 +27,8 @@ const MAX_RESUMED: usize = 2000;
 pub(super) struct Hub {
     source: ResourceSource,
     metrics: SyncMetrics,
-    classes: Mutex<BTreeMap<PeerClass, OfClass>>,
-    problems: Mutex<BTreeMap<ResourceKey, MappingProblem>>,
+    classes: Mutex<BTreeMap<KdsPeerClass, OfClass>>,
+    problems: Mutex<BTreeMap<ResourceKey, KdsMappingError>>,
 }
 
 struct OfClass {
@@ -62,7 +62,7 @@ impl Hub {
         }
     }
 
-    pub(super) fn subscribe(&self, class: &PeerClass) -> Subscription {
+    pub(super) fn subscribe(&self, class: &KdsPeerClass) -> Subscription {
         let catalog = self.source.peek();
         let mut classes = self.classes.lock();
         let of_class = classes.entry(class.clone()).or_insert_with(|| OfClass {
@@ -76,7 +76,7 @@ impl Hub {
 
     /// Returns the resources that a class of zones was sent at an earlier revision of the store, so that a zone can resume from there.
     /// Returns `None` if no zone of that class is connected.
-    pub(super) fn at(&self, class: &PeerClass, at: GlobalRevision) -> Option<KdsSnapshot> {
+    pub(super) fn at(&self, class: &KdsPeerClass, at: GlobalRevision) -> Option<KdsSnapshot> {
         self.classes.lock().get(class)?.distributor.at(at, MAX_RESUMED)
     }
 
@@ -117,7 +117,7 @@ impl Hub {
             }
             let quarantined = problems
                 .values()
-                .filter(|p| matches!(p, MappingProblem::Quarantined { .. }))
+                .filter(|p| matches!(p, KdsMappingError::Quarantined { .. }))
                 .count();
             self.metrics.quarantined.set(i64::try_from(quarantined).unwrap_or(i64::MAX));
             *known = problems;
@@ -125,7 +125,7 @@ impl Hub {
     }
 
     /// Resources that should be sent to zones but cannot be, and why.
-    pub(super) fn problems(&self) -> Vec<MappingProblem> {
+    pub(super) fn problems(&self) -> Vec<KdsMappingError> {
         self.problems.lock().values().cloned().collect()
     }
 
@@ -149,7 +149,7 @@ impl Hub {
                     .as_ref()
                     .is_some_and(|owner| owner.kind() == Kind::Zone && !zones.contains(owner))
             });
-            orphans.map(|r| ObservedChange::Delete(r.key.clone())).collect::<Vec<_>>()
+            orphans.map(|r| ObservedStateChange::Delete(r.key.clone())).collect::<Vec<_>>()
         });
     }
 }

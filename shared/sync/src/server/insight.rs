@@ -15,10 +15,10 @@ use ursa_model::{
     },
 };
 use ursa_runtime::lease::Deadline;
-use ursa_state::{GlobalRevision, ObservedTier, observed::ObservedChange};
+use ursa_state::{GlobalRevision, ObservedStateStore, observed::ObservedStateChange};
 
-use super::ZoneProgress;
-use crate::peer::{PeerFeatures, PeerInfo, ReleaseLine};
+use super::KdsZoneProgress;
+use crate::peer::{KdsPeerFeatures, KdsPeerInfo, ReleaseLine};
 
 /// Subscriptions kept per zone, as in Kuma.
 const MAX_SUBSCRIPTIONS: usize = 10;
@@ -50,7 +50,7 @@ pub(super) enum Stream {
 }
 
 pub(super) struct Insights {
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     instance: String,
     /// The insight of each zone. Each has its own lock, so a stream can update its counters while the insights of other zones are being
     /// written.
@@ -76,7 +76,7 @@ struct Zone {
 }
 
 impl Insights {
-    pub(super) fn new(observed: ObservedTier, instance: String) -> Self {
+    pub(super) fn new(observed: ObservedStateStore, instance: String) -> Self {
         Self {
             observed,
             instance,
@@ -88,7 +88,7 @@ impl Insights {
 
     /// Records the start of a GlobalToZoneSync stream in the ZoneInsight. Closes any subscriptions that were left open, opens a new one,
     /// and returns the id of the new subscription.
-    pub(super) fn opened(&self, zone: &ZoneName, peer: &PeerInfo, token: bool) -> String {
+    pub(super) fn opened(&self, zone: &ZoneName, peer: &KdsPeerInfo, token: bool) -> String {
         let id = uuid::Uuid::new_v4().to_string();
         let now = Timestamp::now().rfc3339();
         self.change(zone, true, |z| {
@@ -98,13 +98,13 @@ impl Insights {
             }
             self.set_stream(z, Stream::GlobalToZone);
             // Set the progress field at once if the zone reports progress. It stays unset for a stock zone.
-            z.insight.ursa_progress = peer.features.contains(PeerFeatures::PROGRESS).then(ZoneSyncProgress::default);
+            z.insight.ursa_progress = peer.features.contains(KdsPeerFeatures::PROGRESS).then(ZoneSyncProgress::default);
             z.insight.ursa_round_trip_ms = None;
-            z.insight.ursa_request_rules = peer.features.contains(PeerFeatures::REQUEST_RULES);
-            z.insight.ursa_zone_drains = peer.features.contains(PeerFeatures::ZONE_DRAINS);
-            z.insight.ursa_hidden_zones = peer.features.contains(PeerFeatures::HIDDEN_ZONES);
-            z.insight.ursa_closed_guards = peer.features.contains(PeerFeatures::CLOSED_GUARDS);
-            z.insight.ursa_own_token_keys = peer.features.contains(PeerFeatures::OWN_TOKEN_KEYS);
+            z.insight.ursa_request_rules = peer.features.contains(KdsPeerFeatures::REQUEST_RULES);
+            z.insight.ursa_zone_drains = peer.features.contains(KdsPeerFeatures::ZONE_DRAINS);
+            z.insight.ursa_hidden_zones = peer.features.contains(KdsPeerFeatures::HIDDEN_ZONES);
+            z.insight.ursa_closed_guards = peer.features.contains(KdsPeerFeatures::CLOSED_GUARDS);
+            z.insight.ursa_own_token_keys = peer.features.contains(KdsPeerFeatures::OWN_TOKEN_KEYS);
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());
@@ -182,7 +182,7 @@ impl Insights {
     }
 
     /// Records the revisions up to which changes were sent to the zone and stored by it.
-    pub(super) fn progressed(&self, zone: &ZoneName, progress: ZoneProgress) {
+    pub(super) fn progressed(&self, zone: &ZoneName, progress: KdsZoneProgress) {
         let Some(history) = progress.stored.or(progress.sent).map(|at| at.history) else {
             return;
         };
@@ -315,7 +315,7 @@ impl Insights {
 }
 
 impl Zone {
-    fn observation(&mut self, name: &ZoneName, now: Timestamp) -> Option<ObservedChange> {
+    fn observation(&mut self, name: &ZoneName, now: Timestamp) -> Option<ObservedStateChange> {
         self.dirty = false;
         let stats = |c: &[u64; 3]| {
             let text = |n: u64| if n == 0 { String::new() } else { n.to_string() };
@@ -335,7 +335,7 @@ impl Zone {
                 .map(|(kind, counts)| (kind.name().to_owned(), stats(counts)))
                 .collect();
         }
-        Some(ObservedChange::Put {
+        Some(ObservedStateChange::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", name.as_str()).ok()?,
             labels: Labels::new(),
             spec: CompactJson::of(&self.insight).ok()?,
@@ -349,11 +349,11 @@ impl Zone {
 mod tests {
     use super::*;
 
-    fn peer(features: PeerFeatures) -> PeerInfo {
-        PeerInfo {
+    fn peer(features: KdsPeerFeatures) -> KdsPeerInfo {
+        KdsPeerInfo {
             features,
             instance: "zone-process".into(),
-            ..PeerInfo::default()
+            ..KdsPeerInfo::default()
         }
     }
 
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn insight_keeps_concurrent_writes_of_another_node() {
-        let observed = ObservedTier::default();
+        let observed = ObservedStateStore::default();
         let (a, b) = (
             Insights::new(observed.clone(), "a".into()),
             Insights::new(observed.clone(), "b".into()),
@@ -374,7 +374,7 @@ mod tests {
             // The two streams may open in any order, and a health check may come before both.
             node.health(&zone);
             node.stream(&zone, Stream::ZoneToGlobal);
-            let id = node.opened(&zone, &peer(PeerFeatures::PROGRESS), false);
+            let id = node.opened(&zone, &peer(KdsPeerFeatures::PROGRESS), false);
             node.count(&zone, Kind::Mesh, Count::Sent);
             node.closed(&zone, &id);
         }
@@ -386,10 +386,10 @@ mod tests {
 
     #[tokio::test]
     async fn counters_of_all_zones_are_written() {
-        let insights = Insights::new(ObservedTier::default(), "a".into());
+        let insights = Insights::new(ObservedStateStore::default(), "a".into());
         let zones: Vec<ZoneName> = (0..=2 * WRITE_BATCH).map(|n| format!("zone-{n}").parse().unwrap()).collect();
         for zone in &zones {
-            insights.opened(zone, &peer(PeerFeatures::PROGRESS), false);
+            insights.opened(zone, &peer(KdsPeerFeatures::PROGRESS), false);
             insights.count(zone, Kind::Mesh, Count::Sent);
         }
         let sent = |zone| insights.stored(zone).subscriptions[0].status.total.responses_sent.clone();
@@ -403,9 +403,9 @@ mod tests {
 
     #[test]
     fn stream_counters_advance_while_insights_are_written() {
-        let insights = Insights::new(ObservedTier::default(), "a".into());
+        let insights = Insights::new(ObservedStateStore::default(), "a".into());
         let zone: ZoneName = "east".parse().unwrap();
-        insights.opened(&zone, &peer(PeerFeatures::PROGRESS), false);
+        insights.opened(&zone, &peer(KdsPeerFeatures::PROGRESS), false);
         let (counted, has_counted) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             let _as_flush_some = (insights.writing.lock(), insights.zones.read());
@@ -420,18 +420,18 @@ mod tests {
 
     #[test]
     fn insight_has_progress_only_if_the_zone_negotiated_it() {
-        let insights = Insights::new(ObservedTier::default(), "a".into());
+        let insights = Insights::new(ObservedStateStore::default(), "a".into());
         let at = GlobalRevision {
             revision: 7,
             ..GlobalRevision::default()
         };
-        let progress = ZoneProgress {
+        let progress = KdsZoneProgress {
             sent: Some(at),
             stored: None,
         };
         let (ours, stock): (ZoneName, ZoneName) = ("ours".parse().unwrap(), "stock".parse().unwrap());
-        insights.opened(&ours, &peer(PeerFeatures::PROGRESS), false);
-        insights.opened(&stock, &peer(PeerFeatures::default()), false);
+        insights.opened(&ours, &peer(KdsPeerFeatures::PROGRESS), false);
+        insights.opened(&stock, &peer(KdsPeerFeatures::default()), false);
         assert_eq!(shown(&insights, &ours).ursa_progress, Some(ZoneSyncProgress::default()));
         for zone in [&ours, &stock] {
             insights.progressed(zone, progress);

@@ -36,18 +36,18 @@ use ursa_proto::{
     peer::{events_server::EventsServer, quotas_server::QuotasServer, recovery_kits_server::RecoveryKitsServer},
 };
 use ursa_questions::question::{MAX_QUESTIONS, MAX_REPLY_BYTES};
-use ursa_runtime::{OnExit, PropagationLog, TaskGroup, lease::Deadline};
+use ursa_runtime::{PropagationLog, TaskExitPolicy, TaskGroup, lease::Deadline};
 use ursa_state::GlobalRevision;
 
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,
-    claims::{ClaimGuard, ClaimRefused, StreamClaims, StreamKind},
+    claims::{KdsStreamClaimError, KdsStreamClaimGuard, KdsStreamClaims, KdsStreamDirection},
     deletions::DeletionRegistry,
     driver::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
     events::ZoneEventListener,
-    mapping::MappingProblem,
+    mapping::KdsMappingError,
     metrics::SyncMetrics,
-    peer::{FEATURES_HEADER, HEARTBEAT, HEARTBEAT_HEADER, PeerFeatures, ROUND_TRIP_HEADER},
+    peer::{FEATURES_HEADER, HEARTBEAT, HEARTBEAT_HEADER, KdsPeerFeatures, ROUND_TRIP_HEADER},
     ports::{ChangesetSink, QuorumMonitor, ResourceSource, SingleNodeQuorum, ZoneAuth},
     quotas::QuotaGrantor,
 };
@@ -68,8 +68,8 @@ use caller::Caller;
 use gate::{Admission, Gate};
 use hub::Hub;
 use insight::Insights;
+pub use questions::{DiagnosticQueryStreams, ZoneLocalDataplaneName};
 use questions::{Exchange, QuestionStream};
-pub use questions::{NameInZone, QuestionStreams};
 
 /// Interval at which the lag of zones is measured. It does not delay the delivery of changes.
 const LAG_PERIOD: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ pub struct ServerConfig {
 
 /// The parts of the global control plane that the server uses.
 #[derive(Clone)]
-pub struct ServerParts {
+pub struct KdsServerDependencies {
     pub source: ResourceSource,
     pub sink: Arc<dyn ChangesetSink>,
     pub auth: Arc<dyn ZoneAuth>,
@@ -106,7 +106,7 @@ pub struct ServerParts {
 pub struct GlobalNodeGroup {
     pub quorum: Arc<dyn QuorumMonitor>,
     /// Records which stream represents each zone. The program that runs this server exchanges these claims with the other nodes.
-    pub claims: StreamClaims,
+    pub claims: KdsStreamClaims,
 }
 
 impl GlobalNodeGroup {
@@ -114,14 +114,14 @@ impl GlobalNodeGroup {
     pub fn alone(instance_id: &str) -> Self {
         Self {
             quorum: Arc::new(SingleNodeQuorum),
-            claims: StreamClaims::new(instance_id),
+            claims: KdsStreamClaims::new(instance_id),
         }
     }
 }
 
 /// Progress of a zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ZoneProgress {
+pub struct KdsZoneProgress {
     /// Everything up to this revision was sent.
     pub sent: Option<GlobalRevision>,
     /// The zone has stored everything up to this revision. Only for zones that report progress.
@@ -136,16 +136,16 @@ pub struct KdsServer {
 
 struct Inner {
     config: ServerConfig,
-    parts: ServerParts,
+    parts: KdsServerDependencies,
     hub: Hub,
     gate: Gate,
-    claims: StreamClaims,
+    claims: KdsStreamClaims,
     insights: Insights,
-    progress: Mutex<BTreeMap<ZoneName, ZoneProgress>>,
+    progress: Mutex<BTreeMap<ZoneName, KdsZoneProgress>>,
     progressed: Notify,
     deletions: DeletionRegistry,
     waiters: zone_acks::Waiters,
-    lines: QuestionStreams,
+    lines: DiagnosticQueryStreams,
     quotas: OnceLock<Arc<dyn QuotaGrantor>>,
     listener: OnceLock<Arc<dyn ZoneEventListener>>,
     /// The last authentication failure that was logged, so that repeats are not logged again.
@@ -162,14 +162,14 @@ impl fmt::Debug for KdsServer {
 
 impl KdsServer {
     /// Creates the server for a global that has a single node.
-    pub fn new(config: ServerConfig, parts: ServerParts) -> Self {
+    pub fn new(config: ServerConfig, parts: KdsServerDependencies) -> Self {
         let group = GlobalNodeGroup::alone(&config.instance_id);
         Self::in_group(config, parts, group)
     }
 
-    /// Creates the server for one of several nodes. The node need not be the leader, because writes go through [`ServerParts::sink`], which finds
+    /// Creates the server for one of several nodes. The node need not be the leader, because writes go through [`KdsServerDependencies::sink`], which finds
     /// the leader. While there is no leader, writes wait and the streams stay open.
-    pub fn in_group(config: ServerConfig, parts: ServerParts, group: GlobalNodeGroup) -> Self {
+    pub fn in_group(config: ServerConfig, parts: KdsServerDependencies, group: GlobalNodeGroup) -> Self {
         let hub = Hub::new(parts.source.clone(), parts.metrics.clone());
         let insights = Insights::new(parts.source.observed().clone(), config.instance_id.clone());
         Self {
@@ -178,7 +178,7 @@ impl KdsServer {
                 parts,
                 hub,
                 gate: Gate::new(group.quorum),
-                lines: QuestionStreams::new(group.claims.clone()),
+                lines: DiagnosticQueryStreams::new(group.claims.clone()),
                 claims: group.claims,
                 insights,
                 progress: Mutex::default(),
@@ -193,7 +193,7 @@ impl KdsServer {
     }
 
     /// Keeps the content and the ZoneInsights up to date until cancelled. Streams get no updates unless this runs. Start it with
-    /// `tasks.spawn("kds", OnExit::Shutdown, |cancel| server.clone().run(cancel))`.
+    /// `tasks.spawn("kds", TaskExitPolicy::Shutdown, |cancel| server.clone().run(cancel))`.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             join5(
@@ -234,7 +234,7 @@ impl KdsServer {
     }
 
     /// Progress of each zone that this process serves or served.
-    pub fn progress(&self) -> BTreeMap<ZoneName, ZoneProgress> {
+    pub fn progress(&self) -> BTreeMap<ZoneName, KdsZoneProgress> {
         self.inner.progress.lock().clone()
     }
 
@@ -255,12 +255,12 @@ impl KdsServer {
     }
 
     /// Returns a handle that requests information about proxies from the zones connected to this node.
-    pub fn zone_lines(&self) -> QuestionStreams {
+    pub fn zone_lines(&self) -> DiagnosticQueryStreams {
         self.inner.lines.clone()
     }
 
     /// Returns the resources that should be sent to zones but are not, with the reasons. Most are quarantined MeshTrusts.
-    pub fn problems(&self) -> Vec<MappingProblem> {
+    pub fn problems(&self) -> Vec<KdsMappingError> {
         self.inner.hub.problems()
     }
 }
@@ -304,7 +304,7 @@ impl Inner {
         slowdown(self.progress.lock().len())
     }
 
-    fn update_progress(&self, zone: &ZoneName, change: impl FnOnce(&mut ZoneProgress)) {
+    fn update_progress(&self, zone: &ZoneName, change: impl FnOnce(&mut KdsZoneProgress)) {
         let progress = {
             let mut all = self.progress.lock();
             let entry = all.entry(zone.clone()).or_default();
@@ -376,7 +376,7 @@ fn respond<T>(caller: &Caller, stream: BoxStream<T>) -> Response<BoxStream<T>> {
     if !caller.compressed {
         response.disable_compression();
     }
-    let features: Vec<&str> = PeerFeatures::PROGRESS.names().collect();
+    let features: Vec<&str> = KdsPeerFeatures::PROGRESS.names().collect();
     if let Ok(value) = features.join(",").parse() {
         response.metadata_mut().insert(FEATURES_HEADER, value);
     }
@@ -393,13 +393,16 @@ impl KdsSyncService for KdsServer {
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::GlobalToZoneSyncStream>, Status> {
         let caller = self.inner.caller(&request)?;
-        let (claim, admission) = self.admit(&caller, StreamKind::GlobalToZone)?;
+        let (claim, admission) = self.admit(&caller, KdsStreamDirection::GlobalToZone)?;
         let (tx, rx) = tokio::sync::mpsc::channel(QUEUE_TO_ZONE);
         let response = respond(&caller, never_ok(ReceiverStream::new(rx)));
         let (inner, inbound) = (self.inner.clone(), request.into_inner());
-        self.inner.parts.tasks.spawn("kds-global-to-zone", OnExit::Contain, |cancel| {
-            down::run(inner, caller, claim, admission, inbound, tx, cancel)
-        });
+        self.inner
+            .parts
+            .tasks
+            .spawn("kds-global-to-zone", TaskExitPolicy::Contain, |cancel| {
+                down::run(inner, caller, claim, admission, inbound, tx, cancel)
+            });
         Ok(response)
     }
 
@@ -408,27 +411,30 @@ impl KdsSyncService for KdsServer {
         request: Request<Streaming<DeltaDiscoveryResponse>>,
     ) -> Result<Response<Self::ZoneToGlobalSyncStream>, Status> {
         let caller = self.inner.caller(&request)?;
-        let (claim, admission) = self.admit(&caller, StreamKind::ZoneToGlobal)?;
+        let (claim, admission) = self.admit(&caller, KdsStreamDirection::ZoneToGlobal)?;
         let (tx, rx) = tokio::sync::mpsc::channel(OUTBOUND_QUEUE);
         let response = respond(&caller, never_ok(ReceiverStream::new(rx)));
         let (inner, inbound) = (self.inner.clone(), request.into_inner());
-        self.inner.parts.tasks.spawn("kds-zone-to-global", OnExit::Contain, |cancel| {
-            up::run(inner, caller, claim, admission, inbound, tx, cancel)
-        });
+        self.inner
+            .parts
+            .tasks
+            .spawn("kds-zone-to-global", TaskExitPolicy::Contain, |cancel| {
+                up::run(inner, caller, claim, admission, inbound, tx, cancel)
+            });
         Ok(response)
     }
 }
 
 impl KdsServer {
     /// Checks that this node may serve zones, and registers the new stream as the one that represents the caller's zone.
-    fn admit(&self, caller: &Caller, kind: StreamKind) -> Result<(ClaimGuard, Admission), Status> {
+    fn admit(&self, caller: &Caller, kind: KdsStreamDirection) -> Result<(KdsStreamClaimGuard, Admission), Status> {
         let admission = self.inner.admit(caller)?;
         let claimed = self.inner.claims.claim(&caller.zone, kind, &caller.instance, caller.session);
         let held = claimed.map_err(|refused| {
             tracing::warn!(zone = %caller.zone, "{refused}");
             match refused {
-                ClaimRefused::Contested { .. } => Status::already_exists(refused.to_string()),
-                ClaimRefused::Late { .. } => Status::cancelled(refused.to_string()),
+                KdsStreamClaimError::Contested { .. } => Status::already_exists(refused.to_string()),
+                KdsStreamClaimError::Late { .. } => Status::cancelled(refused.to_string()),
             }
         })?;
         Ok((held, admission))
@@ -448,11 +454,14 @@ impl KdsServer {
         let (tx, rx) = tokio::sync::mpsc::channel(MAX_QUESTIONS);
         let response = respond(&caller, never_ok(ReceiverStream::new(rx)));
         let answers = request.into_inner();
-        self.inner.parts.tasks.spawn("kds-questions", OnExit::Contain, |cancel| async move {
-            let status = questions::run::<E>(asked, answers, tx.clone(), admission, cancel).await;
-            // Do not wait for room in the queue. Otherwise a zone that does not read its requests would keep the stream open.
-            let _is_read = tx.try_send(Err(status)).is_ok();
-        });
+        self.inner
+            .parts
+            .tasks
+            .spawn("kds-questions", TaskExitPolicy::Contain, |cancel| async move {
+                let status = questions::run::<E>(asked, answers, tx.clone(), admission, cancel).await;
+                // Do not wait for room in the queue. Otherwise a zone that does not read its requests would keep the stream open.
+                let _is_read = tx.try_send(Err(status)).is_ok();
+            });
         Ok(response)
     }
 }

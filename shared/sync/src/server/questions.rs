@@ -17,21 +17,21 @@ use ursa_proto::kds::{
     AdminOutputFormat, ClustersRequest, ClustersResponse, StatsRequest, StatsResponse, XdsConfigRequest, XdsConfigResponse,
     clusters_response, stats_response, xds_config_response,
 };
-use ursa_questions::question::{DiagnosticQuery, MAX_QUESTIONS, QueryError, ZONE_TIMEOUT};
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, MAX_QUESTIONS, ZONE_TIMEOUT};
 use ursa_runtime::lease::within;
 
 use super::{
     caller::Caller,
     gate::{Admission, Closing},
 };
-use crate::claims::StreamClaims;
+use crate::claims::KdsStreamClaims;
 
 /// Maximum number of streams of one zone and kind. A further stream ends the oldest, whose process then connects again.
 const MAX_STREAMS: usize = 8;
 
 /// The mesh and name of a Dataplane in its own zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NameInZone {
+pub struct ZoneLocalDataplaneName {
     pub mesh: String,
     pub name: String,
 }
@@ -59,7 +59,7 @@ type Outcome = Result<Bytes, String>;
 /// A question on its way to the zone.
 pub(super) struct PendingQuestion {
     id: String,
-    proxy: NameInZone,
+    proxy: ZoneLocalDataplaneName,
     question: DiagnosticQuery,
     answer: oneshot::Sender<Outcome>,
 }
@@ -79,13 +79,13 @@ type Open = BTreeMap<(ZoneName, QuestionStream), Vec<Line>>;
 /// Two processes of a zone can have streams at once, as while one replaces the other. A newer stream does not end an older one, because
 /// the older process may be the one that stays, and a zone does not open a stream again while its connection works.
 #[derive(Clone)]
-pub struct QuestionStreams {
+pub struct DiagnosticQueryStreams {
     open: Arc<Mutex<Open>>,
-    claims: StreamClaims,
+    claims: KdsStreamClaims,
 }
 
-impl QuestionStreams {
-    pub(super) fn new(claims: StreamClaims) -> Self {
+impl DiagnosticQueryStreams {
+    pub(super) fn new(claims: KdsStreamClaims) -> Self {
         Self {
             open: Arc::default(),
             claims,
@@ -126,7 +126,12 @@ impl QuestionStreams {
     }
 
     /// Asks a zone about one of its proxies. Returns `None` if the zone has no stream for this question to this node.
-    pub async fn ask(&self, zone: &ZoneName, proxy: NameInZone, question: DiagnosticQuery) -> Option<Result<Bytes, QueryError>> {
+    pub async fn ask(
+        &self,
+        zone: &ZoneName,
+        proxy: ZoneLocalDataplaneName,
+        question: DiagnosticQuery,
+    ) -> Option<Result<Bytes, DiagnosticQueryError>> {
         let line = self.line(zone, QuestionStream::of(&question))?;
         let (answer, outcome) = oneshot::channel();
         let asked = PendingQuestion {
@@ -136,15 +141,15 @@ impl QuestionStreams {
             answer,
         };
         if line.try_send(asked).is_err() {
-            return Some(Err(QueryError::Busy));
+            return Some(Err(DiagnosticQueryError::Busy));
         }
         Some(match within(ZONE_TIMEOUT, outcome).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err(why))) => Err(QueryError::Unanswered(why)),
-            Ok(Err(_)) => Err(QueryError::unanswered(format_args!(
+            Ok(Ok(Err(why))) => Err(DiagnosticQueryError::Unanswered(why)),
+            Ok(Err(_)) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "the connection of zone {zone} ended before it answered"
             ))),
-            Err(_) => Err(QueryError::unanswered(format_args!(
+            Err(_) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "zone {zone} did not answer within {ZONE_TIMEOUT:?}"
             ))),
         })
@@ -156,7 +161,7 @@ pub(super) trait Exchange: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
 
-    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> Self::Question;
+    fn question(id: String, proxy: ZoneLocalDataplaneName, question: &DiagnosticQuery) -> Self::Question;
 
     /// Returns the question's id, its outcome, and whether the zone understands Ursa's extension.
     fn read(answer: Self::Answer) -> (String, Outcome, bool);
@@ -187,7 +192,7 @@ impl Exchange for Configs {
     type Question = XdsConfigRequest;
     type Answer = XdsConfigResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> XdsConfigRequest {
+    fn question(id: String, proxy: ZoneLocalDataplaneName, question: &DiagnosticQuery) -> XdsConfigRequest {
         XdsConfigRequest {
             request_id: id,
             resource_type: dataplane(),
@@ -218,7 +223,7 @@ impl Exchange for Stats {
     type Question = StatsRequest;
     type Answer = StatsResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> StatsRequest {
+    fn question(id: String, proxy: ZoneLocalDataplaneName, question: &DiagnosticQuery) -> StatsRequest {
         let (json, used_only) = match question {
             DiagnosticQuery::Stats { json, used_only } => (*json, *used_only),
             _ => (false, true),
@@ -249,7 +254,7 @@ impl Exchange for Clusters {
     type Question = ClustersRequest;
     type Answer = ClustersResponse;
 
-    fn question(id: String, proxy: NameInZone, question: &DiagnosticQuery) -> ClustersRequest {
+    fn question(id: String, proxy: ZoneLocalDataplaneName, question: &DiagnosticQuery) -> ClustersRequest {
         ClustersRequest {
             request_id: id,
             resource_type: dataplane(),

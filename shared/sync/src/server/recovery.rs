@@ -15,7 +15,7 @@ use ursa_runtime::error::ErrorChain;
 use ursa_state::{ChangesetMode, PutOp, StoreView, WriteOp, WritePrecondition};
 
 use super::{Inner, KdsServer, caller::Caller, down};
-use crate::{MAX_KIT_BYTES, ports::SinkError, storing};
+use crate::{MAX_KIT_BYTES, ports::ChangesetSinkError, storing};
 
 /// Number of attempts to store a ledger's changes. Several zones hand theirs back at the same time.
 const LEDGER_ATTEMPTS: usize = 3;
@@ -112,7 +112,7 @@ impl RecoveryKits for KdsServer {
                     return Ok(Response::new(LedgerRead {}));
                 }
                 Ok(_) => storing::barrier(sink, &cancel).await?,
-                Err(why @ SinkError::Refused(_)) => return Err(failed(why.to_string())),
+                Err(why @ ChangesetSinkError::Refused(_)) => return Err(failed(why.to_string())),
                 Err(why) => return Err(storing::status(&why)),
             }
         }

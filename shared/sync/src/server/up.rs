@@ -13,7 +13,7 @@ use tracing::{Instrument, info_span, warn};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp, ZoneName, kind as kinds};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::lease::within;
-use ursa_state::{GlobalRevision, HistoryId, OpResult, PutOp, ResourceCatalog, WriteOp, WritePrecondition, events};
+use ursa_state::{GlobalRevision, HistoryId, PutOp, ResourceCatalog, WriteOp, WriteOpResult, WritePrecondition, events};
 
 use super::{
     Inner,
@@ -26,9 +26,9 @@ use crate::{
     claims, deletions,
     driver::{self, Applier, Outcome, Wire},
     metrics::SyncMetrics,
-    peer::{LocalNodeInfo, PeerFeatures},
-    receiver::{KdsReceiver, KdsReceiverConfig, PendingDeletions, ReceivedBatch, ReceiverReport},
-    scope::ReceiverRole,
+    peer::{KdsPeerFeatures, LocalNodeInfo},
+    receiver::{KdsReceivedBatch, KdsReceiver, KdsReceiverConfig, KdsReceiverReport, PendingDeletions},
+    scope::KdsReceiverRole,
     storing,
 };
 
@@ -48,7 +48,7 @@ const STREAM_LABEL: &str = "ursa.io/stream";
 pub(super) async fn run(
     inner: Arc<Inner>,
     caller: Caller,
-    claim: claims::ClaimGuard,
+    claim: claims::KdsStreamClaimGuard,
     mut admission: Admission,
     inbound: Streaming<DeltaDiscoveryResponse>,
     tx: mpsc::Sender<Result<DeltaDiscoveryRequest, Status>>,
@@ -66,7 +66,7 @@ pub(super) async fn run(
 async fn serve(
     inner: &Arc<Inner>,
     caller: &Caller,
-    claim: &claims::ClaimGuard,
+    claim: &claims::KdsStreamClaimGuard,
     admission: &mut Admission,
     inbound: Streaming<DeltaDiscoveryResponse>,
     tx: mpsc::Sender<Result<DeltaDiscoveryRequest, Status>>,
@@ -93,9 +93,9 @@ async fn serve(
         prepared = prepared => if let Err(status) = prepared { return status },
     }
     inner.insights.stream(&caller.zone, Stream::ZoneToGlobal);
-    let site = ReceiverRole::Global {
+    let site = KdsReceiverRole::Global {
         zone: caller.zone.clone(),
-        prefix_names: !caller.features.contains(PeerFeatures::HASH_SUFFIX),
+        prefix_names: !caller.features.contains(KdsPeerFeatures::HASH_SUFFIX),
     };
     let grace = site.grace();
     let receiver = KdsReceiver::new(KdsReceiverConfig {
@@ -110,7 +110,7 @@ async fn serve(
             .copied()
             .filter(|k| k.descriptor().flags.zone_to_global())
             .collect(),
-        progress: caller.features.contains(PeerFeatures::PROGRESS),
+        progress: caller.features.contains(KdsPeerFeatures::PROGRESS),
         site,
         known: stored_history(inner, &caller.zone).map(|history| GlobalRevision { history, revision: 0 }),
     });
@@ -128,7 +128,7 @@ async fn serve(
             () = claim.lost.cancelled() => {}
         }
     };
-    let observe = |report: ReceiverReport| observe(inner, &caller.zone, report);
+    let observe = |report: KdsReceiverReport| observe(inner, &caller.zone, report);
     let wire = Wire { outbound: tx, wrap: Ok };
     let signals = driver::Signals {
         deletions: &inner.deletions.open(caller.zone.as_str(), grace),
@@ -156,16 +156,16 @@ fn stored_history(inner: &Inner, zone: &ZoneName) -> Option<HistoryId> {
     zone_resource(inner, zone)?.label(HISTORY_LABEL)?.parse().ok()
 }
 
-fn observe(inner: &Inner, zone: &ZoneName, report: ReceiverReport) {
+fn observe(inner: &Inner, zone: &ZoneName, report: KdsReceiverReport) {
     let metrics = &inner.parts.metrics;
     match report {
-        ReceiverReport::Received { kind, resources } => {
+        KdsReceiverReport::Received { kind, resources } => {
             metrics
                 .resources_received
                 .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                 .inc_by(resources as u64);
         }
-        ReceiverReport::Refused { kind, names, text } => {
+        KdsReceiverReport::Refused { kind, names, text } => {
             warn!(type_url = %kind, resources = ?names, error = text, "resources of the zone were refused");
             if let Some(listener) = inner.listener.get() {
                 let first = names.first().map_or("", String::as_str);
@@ -180,7 +180,7 @@ fn observe(inner: &Inner, zone: &ZoneName, report: ReceiverReport) {
             }
             metrics.nacks.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
         }
-        ReceiverReport::PendingDeletions {
+        KdsReceiverReport::PendingDeletions {
             kind,
             deletions: PendingDeletions { keys, wait, .. },
         } => {
@@ -192,12 +192,12 @@ fn observe(inner: &Inner, zone: &ZoneName, report: ReceiverReport) {
                 .get_or_create(&SyncMetrics::kind(zone.as_str(), kind))
                 .set(i64::try_from(keys.len()).unwrap_or(i64::MAX));
         }
-        ReceiverReport::UpTo(_) | ReceiverReport::Resumed(_) => {}
-        ReceiverReport::Differs { kind, repair } => {
+        KdsReceiverReport::UpTo(_) | KdsReceiverReport::Resumed(_) => {}
+        KdsReceiverReport::Differs { kind, repair } => {
             warn!(type_url = %kind, repair, "the stored content of the zone differs from what the zone has");
             metrics.differences.get_or_create(&SyncMetrics::kind(zone.as_str(), kind)).inc();
         }
-        ReceiverReport::Rewritten(count) => {
+        KdsReceiverReport::Rewritten(count) => {
             metrics.rewrites.inc_by(count as u64);
         }
     }
@@ -216,7 +216,7 @@ async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
         let set = storing::changeset(vec![labelled(&stored, [(STREAM_LABEL, me.to_owned())])], "");
         let applied = storing::propose(inner.parts.sink.as_ref(), &set, &cancel, None).await;
         let applied = applied.map_err(|err| storing::status(&err))?;
-        if !applied.results.iter().any(|result| matches!(result, OpResult::Refused(_))) {
+        if !applied.results.iter().any(|result| matches!(result, WriteOpResult::Refused(_))) {
             return Ok(());
         }
         storing::barrier(inner.parts.sink.as_ref(), &cancel).await?;
@@ -278,7 +278,7 @@ impl Applier for ToStore {
         self.inner.parts.source.peek()
     }
 
-    fn apply(&self, batch: Box<ReceivedBatch>) -> BoxFuture<'static, Outcome> {
+    fn apply(&self, batch: Box<KdsReceivedBatch>) -> BoxFuture<'static, Outcome> {
         let (inner, zone, lost) = (self.inner.clone(), self.zone.clone(), self.lost.clone());
         Box::pin(async move {
             let cancel = inner.parts.tasks.cancel_token();

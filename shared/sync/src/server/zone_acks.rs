@@ -90,12 +90,12 @@ fn others(catalog: &ResourceCatalog, asking: &str, wanted: GlobalRevision) -> Un
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::MemoryTiers;
+    use crate::testing::InMemoryResourceStores;
     use serde_json::{Value, json};
     use ursa_model::{Labels, Timestamp, labels::WritingControlPlane};
-    use ursa_state::{ControlPlaneRole, observed::ObservedChange};
+    use ursa_state::{ControlPlaneRole, observed::ObservedStateChange};
 
-    fn report(memory: &MemoryTiers, zone: &str, online: bool, progress: Option<(&str, &str)>) {
+    fn report(memory: &InMemoryResourceStores, zone: &str, online: bool, progress: Option<(&str, &str)>) {
         let mut spec = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]});
         if !online {
             spec["subscriptions"][0]["disconnectTime"] = json!("2026-01-01T00:00:01Z");
@@ -103,7 +103,7 @@ mod tests {
         if let Some((history, stored)) = progress {
             spec["ursaProgress"] = json!({"history": history, "stored": stored});
         }
-        let put = ObservedChange::Put {
+        let put = ObservedStateChange::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
             labels: Labels::new(),
             spec: spec.into(),
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn zones_are_classified_as_behind_or_silent_by_their_reports() {
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 0xa);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 0xa);
         let zone = |name: &str, spec: Value| memory.put(WritingControlPlane::Global, Kind::Zone, "", name, spec);
         for name in ["asks", "has", "behind", "away", "other-history", "stock", "never-seen"] {
             zone(name, json!({}));

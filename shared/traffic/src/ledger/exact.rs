@@ -16,7 +16,7 @@ const ANNOUNCED: u64 = 600;
 /// The part of a window that the proxies of a caller have reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ReportCoverage {
+pub struct TrafficReportCoverage {
     /// Seconds of the window that the counts cover.
     pub seconds: u64,
     /// Seconds at the end of the window that a connected proxy of the caller has not reported yet.
@@ -133,7 +133,7 @@ impl TrafficCounters {
             };
             let complete_from = series.add_after(now.saturating_sub(seconds), &mut flow);
             let seconds = now.saturating_sub(late).saturating_sub(complete_from);
-            flow.reported = Some(ReportCoverage { seconds, late });
+            flow.reported = Some(TrafficReportCoverage { seconds, late });
             flows.push(flow);
         }
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));
@@ -198,7 +198,7 @@ mod tests {
             .exact_window(START + at, at - 10, |_| true, |_, _| is_connected)
             .flows
             .remove(0);
-        let ReportCoverage { seconds, late } = flow.reported.unwrap();
+        let TrafficReportCoverage { seconds, late } = flow.reported.unwrap();
         (flow.counts.requests, seconds, late)
     }
 

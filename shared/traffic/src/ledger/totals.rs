@@ -9,7 +9,7 @@ use crate::edge::{CallingWorkload, TrafficEdge};
 
 /// The counts of one edge since its first report.
 #[derive(Clone, Debug)]
-pub struct EdgeTotal {
+pub struct CumulativeEdgeCounts {
     pub edge: Arc<TrafficEdge>,
     /// Time of the edge's first report, in seconds since 1970.
     pub since: u64,
@@ -20,7 +20,7 @@ pub struct EdgeTotal {
 
 /// Each total, with the time of its last report.
 #[derive(Debug, Default)]
-pub(super) struct Totals(HashMap<Arc<TrafficEdge>, (EdgeTotal, u64)>);
+pub(super) struct Totals(HashMap<Arc<TrafficEdge>, (CumulativeEdgeCounts, u64)>);
 
 /// Returns an edge as metrics name it. `caller` and `account` belong to the proxy that has reported it.
 pub(super) fn exported(edge: &Arc<TrafficEdge>, caller: &CallingWorkload, account: Option<&String>) -> Arc<TrafficEdge> {
@@ -37,7 +37,7 @@ impl Totals {
             true => edge,
             false => Arc::new(TrafficEdge::clone(&edge).into_others()),
         };
-        let new = |edge: &Arc<TrafficEdge>| EdgeTotal {
+        let new = |edge: &Arc<TrafficEdge>| CumulativeEdgeCounts {
             edge: edge.clone(),
             since: now,
             counts: CallCounts::default(),
@@ -55,7 +55,7 @@ impl Totals {
 
 impl TrafficCounters {
     /// Returns a copy of the totals, for metrics.
-    pub fn totals(&self, now: u64) -> Vec<EdgeTotal> {
+    pub fn totals(&self, now: u64) -> Vec<CumulativeEdgeCounts> {
         let mut all = self.totals.0.clone();
         for reporter in self.reporters.values().filter(|reporter| reporter.at + SILENT > now) {
             for (edge, open) in &reporter.open {
@@ -101,7 +101,7 @@ mod tests {
             };
             ledger.take(now, &source, &report, |_| Some(CalledServicePort::default()));
             ledger.forget(now);
-            let line = |total: EdgeTotal| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);
+            let line = |total: CumulativeEdgeCounts| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);
             (ledger.edges().count(), String::from_iter(ledger.totals(now).into_iter().map(line)))
         };
         let mut ledger = TrafficCounters::default();

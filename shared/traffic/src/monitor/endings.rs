@@ -10,15 +10,15 @@ use super::{KEPT, MINUTE, TrafficMonitor};
 use crate::callers::RETENTION;
 use crate::counts::CallCounts;
 use crate::deploys::DeployTracker;
-use crate::detector::{AlarmKind, AnomalyDetector, EdgeTrouble, TroubleLevel};
+use crate::detector::{AlarmKind, AnomalyDetector, AnomalyLevel, EdgeAnomaly};
 use crate::edge::{CalledServicePort, TrafficEdge};
 use crate::findings::{BaselineAcceptance, EndedAlarm};
 use crate::ledger::TrafficCounters;
 use crate::outage::EdgeOutage;
 use crate::reason::Reason;
-use crate::verdict::{HealthProof, UNKNOWN_SECONDS};
+use crate::verdict::{HealthEvidence, UNKNOWN_SECONDS};
 
-/// Maximum number of edges in a [`AlarmMemory`]. Those with an open alarm come first.
+/// Maximum number of edges in a [`PersistedAlarmState`]. Those with an open alarm come first.
 const MAX_REMEMBERED: usize = 1000;
 /// Maximum number of acceptances that are reported.
 const MAX_ACCEPTED: usize = 100;
@@ -56,7 +56,7 @@ pub(super) struct End {
     pub(super) at: u64,
     /// The usual share of bad calls before the alarm.
     pub(super) usual: f64,
-    pub(super) proof: Option<HealthProof>,
+    pub(super) proof: Option<HealthEvidence>,
 }
 
 /// The newest calls of a degraded edge.
@@ -75,7 +75,7 @@ impl LastCalls {
 
 /// The open and recent alarms with their baselines. A zone stores them, because it would learn their failures as usual after a restart.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct AlarmMemory {
+pub struct PersistedAlarmState {
     edges: Vec<RememberedEdge>,
     accepted: Vec<BaselineAcceptance>,
     #[serde(default)]
@@ -95,7 +95,7 @@ struct RememberedEdge {
 
 impl TrafficMonitor {
     /// Returns what must survive a restart. `None` if there was no trouble in the last hour.
-    pub fn memory(&self) -> Option<AlarmMemory> {
+    pub fn memory(&self) -> Option<PersistedAlarmState> {
         let ended = self.ends.keys().map(|(edge, _)| edge);
         let ended: HashSet<_> = ended.filter(|edge| !self.last_calls.contains_key(*edge)).collect();
         let remember = |edge: &Arc<TrafficEdge>| {
@@ -114,7 +114,7 @@ impl TrafficMonitor {
         let edges = Vec::from_iter(self.last_calls.keys().chain(ended).filter_map(remember).take(MAX_REMEMBERED));
         let refusals = self.accepted_refusals.iter().take(MAX_REMEMBERED);
         let accepted_refusals = Vec::from_iter(refusals.map(|(edge, accepted)| (TrafficEdge::clone(edge), *accepted)));
-        (!edges.is_empty() || !accepted_refusals.is_empty()).then(|| AlarmMemory {
+        (!edges.is_empty() || !accepted_refusals.is_empty()).then(|| PersistedAlarmState {
             edges,
             accepted_refusals,
             accepted: self.accepted.clone(),
@@ -124,7 +124,7 @@ impl TrafficMonitor {
     }
 
     /// Takes over the alarms of an earlier process. Their baselines replace those from [`TrafficMonitor::recall`].
-    pub fn restore(&mut self, now: u64, ledger: &mut TrafficCounters, memory: AlarmMemory) {
+    pub fn restore(&mut self, now: u64, ledger: &mut TrafficCounters, memory: PersistedAlarmState) {
         (self.accepted, self.deploys, self.since) = (memory.accepted, memory.deploys, memory.since);
         let refusals = memory.accepted_refusals.into_iter();
         self.accepted_refusals = refusals.map(|(edge, accepted)| (Arc::new(edge), accepted)).collect();
@@ -146,7 +146,7 @@ impl TrafficMonitor {
         let own = self.last_calls.iter().filter(|(edge, _)| acceptance.covers(&edge.mesh, &edge.to));
         let own = own.map(|(edge, last)| (edge.clone(), refusals(&last.counts).saturating_mul(2) > last.counts.calls()));
         for (edge, is_mostly_refused) in Vec::from_iter(own) {
-            self.learn_as_usual(acceptance.at, &edge, Some(HealthProof::Accepted));
+            self.learn_as_usual(acceptance.at, &edge, Some(HealthEvidence::Accepted));
             if is_mostly_refused {
                 let last = acceptance.at;
                 self.accepted_refusals.insert(edge, AcceptedRefusals { last, let_in: 0 });
@@ -174,14 +174,14 @@ impl TrafficMonitor {
         if accepted.let_in >= CALLS_LET_IN {
             self.accepted_refusals.remove(edge);
             // The ledger still has the accepted refusals. They must not start an outage.
-            let (usual, proof) = (0.0, Some(HealthProof::Accepted));
+            let (usual, proof) = (0.0, Some(HealthEvidence::Accepted));
             self.ends
                 .extend([AlarmKind::Failed, AlarmKind::Refused].map(|kind| ((edge.clone(), kind), End { at: now, usual, proof })));
         }
         true
     }
 
-    fn learn_as_usual(&mut self, now: u64, edge: &Arc<TrafficEdge>, proof: Option<HealthProof>) {
+    fn learn_as_usual(&mut self, now: u64, edge: &Arc<TrafficEdge>, proof: Option<HealthEvidence>) {
         for trouble in self.troubles_of(edge) {
             self.end(now, edge, &trouble, proof);
         }
@@ -190,12 +190,12 @@ impl TrafficMonitor {
         }
     }
 
-    fn troubles_of(&self, edge: &TrafficEdge) -> Vec<EdgeTrouble> {
+    fn troubles_of(&self, edge: &TrafficEdge) -> Vec<EdgeAnomaly> {
         self.watches.get(edge).map(|watch| self.troubles(edge, watch)).unwrap_or_default()
     }
 
-    fn end(&mut self, at: u64, edge: &Arc<TrafficEdge>, trouble: &EdgeTrouble, proof: Option<HealthProof>) {
-        let EdgeTrouble { kind, usual, .. } = *trouble;
+    fn end(&mut self, at: u64, edge: &Arc<TrafficEdge>, trouble: &EdgeAnomaly, proof: Option<HealthEvidence>) {
+        let EdgeAnomaly { kind, usual, .. } = *trouble;
         self.discard(edge, kind);
         self.ends.insert((edge.clone(), kind), End { at, usual, proof });
     }
@@ -219,7 +219,11 @@ impl TrafficMonitor {
         if degraded.is_empty() {
             return;
         }
-        let mut recovered = Vec::from_iter(self.ends.iter().filter(|(_, end)| matches!(end.proof, Some(HealthProof::Calls(_)))));
+        let mut recovered = Vec::from_iter(
+            self.ends
+                .iter()
+                .filter(|(_, end)| matches!(end.proof, Some(HealthEvidence::Calls(_)))),
+        );
         recovered.sort_by_key(|(_, end)| end.at);
         let port = |edge: &TrafficEdge, kind: AlarmKind| (edge.mesh.clone(), edge.to.clone(), kind);
         let recovered: HashMap<_, End> = recovered.into_iter().map(|((edge, kind), end)| (port(edge, *kind), *end)).collect();
@@ -237,7 +241,7 @@ impl TrafficMonitor {
                 (last.at, last.counts) = (at, ledger.counts(&edge, at, at.saturating_sub(since).min(MINUTE)));
             }
             let (last_at, is_quiet, has_denials) = (last.at, last.is_quiet(now), last.counts.has_denials());
-            for trouble in troubles.iter().filter(|trouble| trouble.level == TroubleLevel::Alarm) {
+            for trouble in troubles.iter().filter(|trouble| trouble.level == AnomalyLevel::Alarm) {
                 // Answers such as 404 are only a notice.
                 let is_harmless = trouble.kind == AlarmKind::Refused && !has_denials;
                 // Another caller's recovery speaks for one that has stopped, except for denials, which differ between callers.
@@ -265,7 +269,7 @@ impl TrafficMonitor {
                 continue;
             }
             let of_host = self.troubles_of(host);
-            for trouble in of_host.iter().filter(|trouble| trouble.level == TroubleLevel::Alarm) {
+            for trouble in of_host.iter().filter(|trouble| trouble.level == AnomalyLevel::Alarm) {
                 self.end(now, &sum, trouble, None);
             }
             for trouble in self.troubles_of(&sum).iter().filter(|trouble| now < trouble.since + HOST_LATER) {

@@ -83,7 +83,7 @@ impl Zone {
     }
 
     fn has_proof(&self) -> bool {
-        !self.monitor.is_troubled() && matches!(self.findings().ended[0].proof, Some(HealthProof::Calls(1..)))
+        !self.monitor.is_troubled() && matches!(self.findings().ended[0].proof, Some(HealthEvidence::Calls(1..)))
     }
 }
 
@@ -152,7 +152,7 @@ fn dead_host_has_the_only_alarm_whatever_its_share_of_the_outside_calls() {
             ..Zone::default()
         };
         let counts = |second| {
-            let host = |name: &str, connections, failed| crate::outside::OutsideHost {
+            let host = |name: &str, connections, failed| crate::outside::PassthroughHostTraffic {
                 host: name.to_owned(),
                 port: 443,
                 connections,
@@ -319,9 +319,9 @@ fn usual_share_of_an_alarm_is_the_counted_one() {
     ] {
         let mut zone = Zone::default();
         zone.monitor.means_at = u64::MAX - MEAN;
-        let mean = MeanShares {
+        let mean = MeanBadCallRatios {
             failed: if failed == 20 { 0.4 } else { 0.02 },
-            ..MeanShares::default()
+            ..MeanBadCallRatios::default()
         };
         zone.monitor.means.insert(String::new(), mean);
         zone.play(good_seconds, |_| requests(before, 5.0));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CallResult, TappedCall};
 use crate::counts::CallCounts;
-use crate::picture::{ListOptions, TrafficFigures, sorted};
+use crate::picture::{ListOptions, TrafficStats, sorted};
 
 /// The longest period that is summed, in seconds.
 pub const MAX_WINDOW: u64 = 120;
@@ -13,7 +13,7 @@ pub const MAX_WINDOW: u64 = 120;
 /// The property by which calls are grouped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum GroupBy {
+pub enum TapGroupBy {
     Path,
     Instance,
     Caller,
@@ -35,7 +35,7 @@ pub struct TapSummary {
 pub struct TapGroup {
     pub name: String,
     #[serde(flatten)]
-    pub figures: TrafficFigures,
+    pub figures: TrafficStats,
     /// Why the newest bad call went wrong.
     pub reason: String,
 }
@@ -43,7 +43,7 @@ pub struct TapGroup {
 /// The sums of a tap, second by second.
 #[derive(Debug)]
 pub struct TapAggregator {
-    by: GroupBy,
+    by: TapGroupBy,
     window: u64,
     options: ListOptions,
     /// The time of each round, with the counts and the newest reason of each group.
@@ -71,7 +71,7 @@ fn pattern(path: &str) -> String {
 
 impl TapAggregator {
     /// Creates sums over the last `window` seconds.
-    pub fn new(by: GroupBy, window: u64, options: ListOptions) -> Self {
+    pub fn new(by: TapGroupBy, window: u64, options: ListOptions) -> Self {
         Self {
             by,
             window,
@@ -85,11 +85,11 @@ impl TapAggregator {
         let mut round = Sums::new();
         for call in calls {
             let name = match self.by {
-                GroupBy::Path if call.method.is_empty() => "TCP".to_owned(),
-                GroupBy::Path => format!("{} {}", call.method, pattern(&call.path)),
-                GroupBy::Instance if call.instance.is_empty() => "no instance".to_owned(),
-                GroupBy::Instance => call.instance.clone(),
-                GroupBy::Caller => format!("{} in {}", call.from, call.from.zone),
+                TapGroupBy::Path if call.method.is_empty() => "TCP".to_owned(),
+                TapGroupBy::Path => format!("{} {}", call.method, pattern(&call.path)),
+                TapGroupBy::Instance if call.instance.is_empty() => "no instance".to_owned(),
+                TapGroupBy::Instance => call.instance.clone(),
+                TapGroupBy::Caller => format!("{} in {}", call.from, call.from.zone),
             };
             let with = |result| if call.result == result { call.weight } else { 0 };
             let mut counts = CallCounts {
@@ -119,7 +119,7 @@ impl TapAggregator {
         let (seconds, group_count) = (now.min(self.window), sums.len());
         let group = |(name, (counts, reason))| TapGroup {
             name,
-            figures: TrafficFigures::of(&counts, 0, seconds),
+            figures: TrafficStats::of(&counts, 0, seconds),
             reason,
         };
         let groups = sorted(sums.into_iter().map(group).collect(), self.options, |group| &group.figures);
@@ -144,7 +144,7 @@ mod tests {
             weight,
             ..TappedCall::default()
         };
-        let mut top = TapAggregator::new(GroupBy::Path, 10, ListOptions::default());
+        let mut top = TapAggregator::new(TapGroupBy::Path, 10, ListOptions::default());
         let rows = |summary: TapSummary| {
             Vec::from_iter(
                 summary

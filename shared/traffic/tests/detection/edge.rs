@@ -1,6 +1,6 @@
 //! Tests when the trouble of one edge is noticed, and when it ends.
 use ursa_traffic::CallCounts;
-use ursa_traffic::detector::{AlarmKind, AnomalyDetector, DetectorSample, EdgeTrouble, MeanShares, TroubleLevel};
+use ursa_traffic::detector::{AlarmKind, AnomalyDetector, AnomalyLevel, DetectorSample, EdgeAnomaly, MeanBadCallRatios};
 
 const NOW: u64 = 1_800_000_000;
 /// A notice ends after this many seconds without a call.
@@ -25,7 +25,7 @@ impl Calls {
         calls
     }
 
-    fn step(&mut self, calls: u64, failed: u64) -> Option<EdgeTrouble> {
+    fn step(&mut self, calls: u64, failed: u64) -> Option<EdgeAnomaly> {
         self.now += 10;
         let step = DetectorSample {
             at: self.now,
@@ -34,12 +34,12 @@ impl Calls {
             failed,
             ..DetectorSample::default()
         };
-        self.watch.take(&step, &MeanShares::default());
+        self.watch.take(&step, &MeanBadCallRatios::default());
         self.watch.troubles().next()
     }
 
     /// Returns the seconds until the edge has trouble of this level. With `None`, until it has no trouble.
-    fn until(&mut self, level: Option<TroubleLevel>, calls: u64, failed: u64) -> u64 {
+    fn until(&mut self, level: Option<AnomalyLevel>, calls: u64, failed: u64) -> u64 {
         let begin = self.now;
         while self.step(calls, failed).map(|trouble| trouble.level) != level {
             assert!(self.now < begin + 3600, "{level:?} never comes");
@@ -52,8 +52,8 @@ impl Calls {
 fn failures_raise_a_notice_then_an_alarm_and_clear_soon() {
     let mut calls = Calls::usual();
     let begin = calls.now;
-    assert_eq!(calls.until(Some(TroubleLevel::Notice), 100, 40), 60);
-    assert_eq!(calls.until(Some(TroubleLevel::Alarm), 100, 40), 80);
+    assert_eq!(calls.until(Some(AnomalyLevel::Notice), 100, 40), 60);
+    assert_eq!(calls.until(Some(AnomalyLevel::Alarm), 100, 40), 80);
     let trouble = calls.watch.troubles().next().unwrap();
     assert_eq!((trouble.kind, trouble.since, trouble.bad), (AlarmKind::Failed, begin, 14 * 40));
     assert!(trouble.usual < 0.01 && (trouble.share - 0.4).abs() < 1e-6, "{trouble:?}");
@@ -71,7 +71,7 @@ fn new_edge_is_evaluated_only_after_two_minutes() {
         now: NOW,
     };
     assert!((0..12).all(|_| calls.step(20, 0).is_none()));
-    assert_eq!(calls.until(Some(TroubleLevel::Notice), 20, 10), 60);
+    assert_eq!(calls.until(Some(AnomalyLevel::Notice), 20, 10), 60);
     assert_eq!(calls.watch.troubles().next().unwrap().since, NOW + 120);
 }
 
@@ -87,7 +87,7 @@ fn short_failure_burst_raises_nothing() {
 #[test]
 fn flapping_failures_are_one_alarm() {
     let mut calls = Calls::usual();
-    calls.until(Some(TroubleLevel::Alarm), 100, 40);
+    calls.until(Some(AnomalyLevel::Alarm), 100, 40);
     for _ in 0..20 {
         assert!((0..3).all(|_| calls.step(100, 0).is_some()));
         assert!((0..3).all(|_| calls.step(100, 40).is_some()));
@@ -97,23 +97,23 @@ fn flapping_failures_are_one_alarm() {
 #[test]
 fn few_successful_calls_resolve_an_alarm() {
     let mut calls = Calls::usual();
-    calls.until(Some(TroubleLevel::Alarm), 2, 2);
+    calls.until(Some(AnomalyLevel::Alarm), 2, 2);
     assert!(calls.until(None, 2, 0) <= 120);
 }
 
 #[test]
 fn notice_ends_when_traffic_stops_but_an_alarm_stays() {
     let mut calls = Calls::usual();
-    calls.until(Some(TroubleLevel::Notice), 100, 100);
+    calls.until(Some(AnomalyLevel::Notice), 100, 100);
     assert_eq!(calls.until(None, 0, 0), SILENT);
-    calls.until(Some(TroubleLevel::Alarm), 100, 100);
+    calls.until(Some(AnomalyLevel::Alarm), 100, 100);
     assert!((0..100).all(|_| calls.step(0, 0).is_some()));
 }
 
 #[test]
 fn lasting_failures_never_become_the_baseline() {
     let mut calls = Calls::usual();
-    calls.until(Some(TroubleLevel::Alarm), 100, 30);
+    calls.until(Some(AnomalyLevel::Alarm), 100, 30);
     assert!((0..2000).all(|_| calls.step(100, 30).is_some()));
 }
 
@@ -127,10 +127,10 @@ fn restored_baseline_detects_failures_that_began_before_a_restart() {
     let level = |minutes: usize| {
         let mut watch = AnomalyDetector::default();
         (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));
-        (1..=18).for_each(|step| watch.count(NOW + 10 * step, 10, &counts(100, 40), &MeanShares::default()));
+        (1..=18).for_each(|step| watch.count(NOW + 10 * step, 10, &counts(100, 40), &MeanBadCallRatios::default()));
         watch.troubles().next().map(|trouble| trouble.level)
     };
-    assert_eq!((level(0), level(60)), (None, Some(TroubleLevel::Alarm)));
+    assert_eq!((level(0), level(60)), (None, Some(AnomalyLevel::Alarm)));
 }
 
 #[test]
@@ -144,13 +144,13 @@ fn overlong_sampling_steps_are_ignored() {
         ..DetectorSample::default()
     };
     let before = calls.watch.health();
-    calls.watch.take(&step, &MeanShares::default());
+    calls.watch.take(&step, &MeanBadCallRatios::default());
     assert_eq!(calls.watch.health(), before);
 }
 
 #[test]
 fn timeouts_and_responses_above_the_baseline_percentile_are_slow() {
-    let usual = MeanShares::default();
+    let usual = MeanBadCallRatios::default();
     let mut watch = AnomalyDetector::default();
     let mut now = NOW;
     let mut step = |slow: u64, timeouts: u64| {

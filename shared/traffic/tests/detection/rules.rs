@@ -1,5 +1,5 @@
 //! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
-use ursa_traffic::detector::{AlarmKind, AnomalyDetector, DetectorSample, MeanShares, TroubleLevel};
+use ursa_traffic::detector::{AlarmKind, AnomalyDetector, AnomalyLevel, DetectorSample, MeanBadCallRatios};
 
 use crate::mesh::SimulatedCounts;
 use crate::plain::ThresholdRules;
@@ -17,7 +17,7 @@ pub type RuleDetections = [[bool; 3]; 4];
 pub struct DetectionRules {
     pub watches: Vec<AnomalyDetector>,
     plain: Vec<[ThresholdRules; 3]>,
-    usual: MeanShares,
+    usual: MeanBadCallRatios,
     steps: u64,
 }
 
@@ -26,7 +26,7 @@ impl DetectionRules {
         Self {
             watches: vec![AnomalyDetector::default(); edges],
             plain: (0..edges).map(|_| Default::default()).collect(),
-            usual: MeanShares::default(),
+            usual: MeanBadCallRatios::default(),
             steps: 0,
         }
     }
@@ -35,7 +35,7 @@ impl DetectionRules {
     pub fn step(&mut self, counts: &[SimulatedCounts], mut tell: impl FnMut(usize, RuleDetections)) {
         self.steps += 1;
         if self.steps.is_multiple_of(30) {
-            self.usual = MeanShares::of(&self.watches);
+            self.usual = MeanBadCallRatios::of(&self.watches);
         }
         for (index, count) in counts.iter().enumerate() {
             let step = DetectorSample {
@@ -53,7 +53,7 @@ impl DetectionRules {
             for trouble in watch.troubles() {
                 let kind = KINDS.iter().position(|(kind, _)| *kind == trouble.kind).expect("it has all kinds");
                 verdict[0][kind] = true;
-                verdict[1][kind] = trouble.level == TroubleLevel::Alarm;
+                verdict[1][kind] = trouble.level == AnomalyLevel::Alarm;
             }
             for (at, (kind, limit)) in KINDS.into_iter().enumerate() {
                 let (bad, over, calls) = match kind {

@@ -44,7 +44,7 @@ use crate::{
     names,
     plan::{
         FilterExtension, ListenerPlan, ProxyConfigPlan,
-        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpManager, ListenerDirection, TcpProxy},
+        listener::{ConnectionHandler, ConnectionSource, FilterChain, HttpConnectionManagerPlan, ListenerDirection, TcpProxy},
         permission::RbacPlan,
     },
 };
@@ -73,7 +73,7 @@ pub(super) enum Part {
     Lookup,
     Tcp(TcpProxy),
     Http {
-        manager: Box<HttpManager>,
+        manager: Box<HttpConnectionManagerPlan>,
         /// Tells this manager from those that differ in what travels apart. It is `None` if the manager equals its chain's default.
         generation: Option<Arc<str>>,
     },
@@ -277,7 +277,7 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
 }
 
 /// Takes out what a request may go without until [`renewal`] has moved its client. The routes refuse a path that lacks its normalization.
-fn take_http(http: &mut HttpManager) -> Part {
+fn take_http(http: &mut HttpConnectionManagerPlan) -> Part {
     let manager = Box::new(http.clone());
     let taken = (
         mem::take(&mut http.logs),

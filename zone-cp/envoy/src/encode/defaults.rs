@@ -1,5 +1,5 @@
 //! Decides each default of Envoy that can change how a call ends. Many of them suit a proxy that faces the internet, so each is decided for
-//! three kinds of [`PeerKind`]. `chaos differential` tests the result, and `docs/reference/limits.md` lists the limits that remain.
+//! three kinds of [`ProxyPeerKind`]. `chaos differential` tests the result, and `docs/reference/limits.md` lists the limits that remain.
 //!
 //! The constants below are the defaults that Ursa replaces, each with its reason. These defaults stay for all peers:
 //!
@@ -47,9 +47,9 @@ use ursa_policy::defaults::CONNECTION_LIMIT;
 
 use super::common::{boolean, duration, text, uint};
 use crate::plan::{
-    ClusterPlan, PeerKind, TextMatch,
+    ClusterPlan, ProxyPeerKind, TextMatch,
     circuit_breaker::CircuitBreakerPlan,
-    listener::HttpManager,
+    listener::HttpConnectionManagerPlan,
     retry::{BackOffPlan, RetryPolicy},
 };
 
@@ -135,7 +135,7 @@ pub(crate) fn runtime(values: &mut Value, counts_early_resets: bool) {
 }
 
 /// Returns a connection manager that has only Ursa's defaults.
-pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
+pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager {
     let is_gateway = http.public.is_some();
     let headers_timeout = Some(http.request_headers_timeout).filter(|timeout| !timeout.is_zero());
     HttpConnectionManager {
@@ -188,14 +188,14 @@ fn http2(window: Option<u32>, is_trusted: bool) -> Http2ProtocolOptions {
 pub(super) fn http2_client(cluster: &ClusterPlan, window: u32) -> Http2ProtocolOptions {
     let peer = cluster.peer();
     Http2ProtocolOptions {
-        max_concurrent_streams: (peer != PeerKind::Proxy).then(|| uint(STREAMS_TO_A_SERVER)),
-        ..http2(Some(window), peer != PeerKind::Stranger)
+        max_concurrent_streams: (peer != ProxyPeerKind::Proxy).then(|| uint(STREAMS_TO_A_SERVER)),
+        ..http2(Some(window), peer != ProxyPeerKind::Stranger)
     }
 }
 
 /// Returns the HTTP/2 options of a connection that a sidecar or an egress accepts.
-fn http2_server(http: &HttpManager) -> Http2ProtocolOptions {
-    let is_stranger = http.peer == Some(PeerKind::Stranger);
+fn http2_server(http: &HttpConnectionManagerPlan) -> Http2ProtocolOptions {
+    let is_stranger = http.peer == Some(ProxyPeerKind::Stranger);
     let cancelled = Some(UInt64Value {
         value: if is_stranger {
             STRANGERS_CANCELLED_STREAMS

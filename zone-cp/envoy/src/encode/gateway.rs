@@ -31,7 +31,7 @@ use super::{
     common::{boolean, duration, sds, uint},
     defaults::{GATEWAY_BUFFER, SLOW_CLIENT},
 };
-use crate::plan::gateway::{ListenerTransport, PublicHttp, PublicTls, TlsInnerProtocol};
+use crate::plan::gateway::{GatewayHttpPlan, GatewayTlsPlan, ListenerTransport, TlsInnerProtocol};
 
 pub(super) fn listener(mut message: Listener, transport: ListenerTransport) -> Listener {
     message.per_connection_buffer_limit_bytes = Some(uint(GATEWAY_BUFFER));
@@ -70,7 +70,7 @@ pub(super) fn listener(mut message: Listener, transport: ListenerTransport) -> L
     message
 }
 
-pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
+pub(super) fn tls(plan: &GatewayTlsPlan) -> TransportSocket {
     let offered: &[&str] = if plan.carries == TlsInnerProtocol::Http {
         &["h2", "http/1.1"]
     } else {
@@ -102,7 +102,7 @@ pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
     }
 }
 
-pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> HttpConnectionManager {
+pub(super) fn manager(message: HttpConnectionManager, plan: &GatewayHttpPlan) -> HttpConnectionManager {
     let escaped_slashes = match message.path_with_escaped_slashes_action() {
         PathWithEscapedSlashesAction::RejectRequest => PathWithEscapedSlashesAction::RejectRequest,
         _ if plan.normalizes_slashes => PathWithEscapedSlashesAction::UnescapeAndRedirect,

@@ -59,7 +59,8 @@ use super::{
 use crate::plan::{
     ListenerPlan, TextMatch, WeightedTarget,
     listener::{
-        AccessLog, ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpManager, ListenerDirection, TcpProxy, TracingPlan,
+        AccessLog, ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, HttpConnectionManagerPlan, ListenerDirection, TcpProxy,
+        TracingPlan,
     },
 };
 
@@ -198,7 +199,7 @@ pub(super) fn tls(plan: &DownstreamTls) -> TransportSocket {
     }
 }
 
-pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
+pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager {
     // This filter comes first, so that it also sees the requests that a guard refuses.
     let mut filters = Vec::from_iter(http.peer.map(|_| connection_filters::filter(http.separates_logins)));
     if http.deny_by_default {

@@ -15,7 +15,7 @@ use ursa_zone_xds::admission::{AdmittedCallers, list_in};
 
 use self::apart::{EcdsListener, Part};
 use super::plan::{ClusterPlan, ListenerPlan, ProxyConfigPlan, RouteConfig, listener::ConnectionHandler};
-use crate::snapshot::{ProxySnapshot, ResourceFallbacks, XdsName, XdsResource, XdsType};
+use crate::snapshot::{ProxySnapshot, XdsName, XdsResource, XdsResourceFallbacks, XdsType};
 
 mod admission;
 mod apart;
@@ -118,8 +118,8 @@ impl fmt::Debug for EncodingCache {
 impl EncodingCache {
     /// For each listener or filter with access logs, encodes a copy without them. The copy is sent if Envoy rejects the original, because
     /// the control plane cannot know which log files an Envoy can open.
-    pub(super) fn without_logs(&self, plan: &ProxyConfigPlan) -> ResourceFallbacks {
-        let mut fallbacks = ResourceFallbacks::new();
+    pub(super) fn without_logs(&self, plan: &ProxyConfigPlan) -> XdsResourceFallbacks {
+        let mut fallbacks = XdsResourceFallbacks::new();
         for (name, listener) in plan
             .listeners
             .iter()

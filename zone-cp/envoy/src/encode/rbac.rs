@@ -34,7 +34,7 @@ use super::{
     predicate::{act, join, single},
     request_patterns::{self, ASCII_PATH, Spelling, UNCLEAR_PATH, UNNORMALIZED_PATH},
 };
-use crate::plan::permission::{RbacPlan, RbacRule, RequestCheck};
+use crate::plan::permission::{AmbiguousRequestCheck, RbacPlan, RbacRule};
 
 /// Name of the RBAC action for a caller that matches no allow list and no deny list.
 const DEFAULT: &str = "default";
@@ -95,7 +95,7 @@ pub(crate) fn denials(permissions: &RbacPlan) -> Any {
 }
 
 /// Builds the RBAC filter that refuses requests which the application would read differently from the guards.
-pub(crate) fn request_check(check: &RequestCheck) -> Any {
+pub(crate) fn request_check(check: &AmbiguousRequestCheck) -> Any {
     let not = |predicate| Predicate {
         match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
     };

@@ -23,7 +23,7 @@ use envoy_types::{
 use prost::Message;
 
 use super::{common::inline_text, listener};
-use crate::plan::listener::HttpManager;
+use crate::plan::listener::HttpConnectionManagerPlan;
 
 /// Name of the filter in a manager without a generation. That filter is off unless the routes switch it on, so most routes need no entry.
 const FILTER: &str = "ursa.renew";
@@ -47,7 +47,7 @@ pub(super) fn shared_script(name: &str, source: &str, filter_context: Option<Str
 }
 
 /// Encodes a connection manager with the filter. It comes first, so that a refused request renews its connection too.
-pub(super) fn manager(http: &HttpManager, generation: Option<&str>) -> Any {
+pub(super) fn manager(http: &HttpConnectionManagerPlan, generation: Option<&str>) -> Any {
     let script = shared_script(FILTER, SCRIPT, None);
     let filter = HttpFilter {
         disabled: generation.is_none(),

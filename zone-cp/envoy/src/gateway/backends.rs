@@ -19,7 +19,7 @@ use ursa_model::{
     labels,
 };
 use ursa_policy::{DestinationIndex, DestinationPort, ParsedResource, ServiceDestination, UnresolvedAuthService, resolve_backend};
-use ursa_zone_world::changes::DependencyTopic;
+use ursa_zone_world::changes::ConfigDependencyKey;
 
 use crate::{
     Builder, CONNECT_TIMEOUT,
@@ -155,7 +155,9 @@ impl<'a> Backends<'a> {
 fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::GatewayEndpoint>, Option<UpstreamTls>) {
     let (mut secured, mut all_ids) = (Vec::new(), BTreeSet::new());
     for endpoint in backend.endpoints.iter().filter(|endpoint| !endpoint.dataplane.is_empty()) {
-        builder.reads.add(&DependencyTopic::Dataplane(endpoint.dataplane.as_str().into()));
+        builder
+            .reads
+            .add(&ConfigDependencyKey::Dataplane(endpoint.dataplane.as_str().into()));
         let dataplane = builder.mesh.dataplanes.get(endpoint.dataplane.as_str());
         let sidecar = dataplane.filter(|found| found.spec.networking.inbound.iter().any(|inbound| inbound.port == endpoint.port));
         let ids = sidecar.map(|sidecar| tls::ids_of(builder.mesh, sidecar)).unwrap_or_default();

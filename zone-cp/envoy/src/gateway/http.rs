@@ -10,9 +10,9 @@ use crate::{
     inbound::TAGS_HEADER,
     plan::{
         FilterExtension, RouteConfig,
-        gateway::{PublicHttp, VirtualHost},
+        gateway::{GatewayHttpPlan, VirtualHost},
         listener::{ConnectionHandler, FilterChain},
-        permission::RequestCheck,
+        permission::AmbiguousRequestCheck,
         route::{HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
     policy::{external_auth, forged_headers, holds},
@@ -143,7 +143,7 @@ pub(super) fn chain(
         // The scale-from-zero filter comes after authentication, so that an unauthenticated request cannot start a Pod.
         let hold = holds::of_listener();
         guards.push((hold.name.to_owned(), hold));
-        http.public = Some(PublicHttp {
+        http.public = Some(GatewayHttpPlan {
             trusted_hops: address.hops(),
             http3: false,
             guards,
@@ -162,7 +162,7 @@ pub(super) fn chain(
 /// Returns the filters that run first at a host that asks an authorization service. They run on the host's open routes too, so that a
 /// client cannot send the application a header that only such a service may set.
 fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item = FilterExtension> {
-    let check = guard::request_check(RequestCheck {
+    let check = guard::request_check(AmbiguousRequestCheck {
         paths: host.has_checks,
         upgrades: false,
     });

@@ -10,11 +10,11 @@ use std::{
 
 use parking_lot::Mutex;
 use ursa_model::{Kind, Labels};
-use ursa_policy::{ResourceRules, callable};
+use ursa_policy::{OutboundResourceRules, callable};
 use ursa_zone_world::world::MeshSnapshot;
 
 use super::{
-    MeshCache, SharedParts,
+    MeshCache, SharedProxyConfig,
     eds::{EdsCluster, add_endpoints},
     virtual_ips::{listen, yields},
 };
@@ -23,7 +23,7 @@ use crate::{
     encode::{self, EncodingCache},
     plan::{ProxyConfigPlan, listener::ConnectionSource},
     policy::{load_balancing::locality, trace::Tracer},
-    snapshot::{EndpointSource, ProxySnapshot, ResourceFallbacks, SharedXdsResources, XdsResourceSet, XdsType},
+    snapshot::{ProxyEndpointBuilder, ProxySnapshot, SharedXdsResources, XdsResourceFallbacks, XdsResourceSet, XdsType},
     tls::Security,
 };
 
@@ -68,7 +68,7 @@ struct Basis {
 /// The properties of a proxy that its outbound clusters and routes depend on.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
-    rules: BTreeMap<Kind, Arc<ResourceRules>>,
+    rules: BTreeMap<Kind, Arc<OutboundResourceRules>>,
     security: Security,
     lacks_route_filters: bool,
     /// The proxy's labels that load balancing compares with the labels of endpoints.
@@ -95,7 +95,7 @@ struct CommonEndpoints {
 struct Part {
     plan: ProxyConfigPlan,
     encoded: OnceLock<BTreeMap<XdsType, Arc<SharedXdsResources>>>,
-    fallbacks: OnceLock<ResourceFallbacks>,
+    fallbacks: OnceLock<XdsResourceFallbacks>,
     /// The clusters that get their endpoints over EDS.
     eds_clusters: Vec<Arc<EdsCluster>>,
     reads: ConfigDependencies,
@@ -112,7 +112,7 @@ impl Caller {
     }
 
     pub(super) fn same(&self, other: &Self) -> bool {
-        let same_rules = |(a, b): (&Arc<ResourceRules>, &Arc<ResourceRules>)| Arc::ptr_eq(a, b) || a == b;
+        let same_rules = |(a, b): (&Arc<OutboundResourceRules>, &Arc<OutboundResourceRules>)| Arc::ptr_eq(a, b) || a == b;
         self.security == other.security
             && self.lacks_route_filters == other.lacks_route_filters
             && self.compared == other.compared
@@ -159,7 +159,7 @@ impl Outbounds {
     }
 
     /// Returns a handle that rebuilds the endpoints of these outbounds.
-    pub(super) fn endpoint_source(&self, for_all: &Arc<MeshCache>) -> Arc<dyn EndpointSource> {
+    pub(super) fn endpoint_source(&self, for_all: &Arc<MeshCache>) -> Arc<dyn ProxyEndpointBuilder> {
         Arc::new(CommonEndpoints {
             for_all: for_all.clone(),
             fixed: Arc::downgrade(&self.fixed),
@@ -168,7 +168,7 @@ impl Outbounds {
     }
 
     /// Returns copies of the listeners without access logs. A copy is sent if an Envoy rejects the original listener.
-    pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &ResourceFallbacks {
+    pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &XdsResourceFallbacks {
         self.fixed.fallbacks.get_or_init(|| cache.without_logs(&self.fixed.plan))
     }
 
@@ -185,7 +185,7 @@ impl Outbounds {
     }
 }
 
-impl EndpointSource for CommonEndpoints {
+impl ProxyEndpointBuilder for CommonEndpoints {
     fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()> {
         let known = self.for_all.outbounds.find(|known| {
             Arc::as_ptr(&known.fixed) == self.fixed.as_ptr() && Arc::ptr_eq(&known.basis.surroundings, &mesh.surroundings_as_of)
@@ -275,7 +275,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         reads,
         followed: Default::default(),
         ports: None,
-        shared: SharedParts::default(),
+        shared: SharedProxyConfig::default(),
         system_ca: None,
         files: None,
         ..*proxy

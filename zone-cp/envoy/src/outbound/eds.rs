@@ -5,11 +5,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ursa_model::kind::mesh_service::MeshServicePort;
 use ursa_policy::{DestinationPort, ServiceDestination};
-use ursa_zone_world::{changes::DependencyTopic, drains::ZoneDrains, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, drains::ZoneDrains, world::MeshSnapshot};
 
 use crate::{
     ConfigDependencies, ProxyConfigPlan,
-    endpoints::{self, CachedEndpoints, Reach, SharedEndpoints},
+    endpoints::{self, CachedEndpoints, EncodedEndpointCache, Reach},
     plan::{LoadAssignmentPlan, SharedPlanPart},
     policy::load_balancing::locality::Order,
 };
@@ -27,7 +27,7 @@ pub(crate) struct EdsCluster {
     /// Whether calls move away from drained zones. An ingress passes on the calls that still come.
     follows_drains: bool,
     /// The parts of the mesh that the cluster's endpoints depend on.
-    pub(super) topics: Vec<DependencyTopic>,
+    pub(super) topics: Vec<ConfigDependencyKey>,
     last: Mutex<Option<Last>>,
 }
 
@@ -71,7 +71,7 @@ impl EdsCluster {
     }
 
     /// Returns the cluster's endpoints, and the warnings about them.
-    pub(super) fn endpoints(&self, mesh: &MeshSnapshot, known: &SharedEndpoints) -> (SharedPlanPart<LoadAssignmentPlan>, Vec<String>) {
+    pub(super) fn endpoints(&self, mesh: &MeshSnapshot, known: &EncodedEndpointCache) -> (SharedPlanPart<LoadAssignmentPlan>, Vec<String>) {
         if self.reach == Reach::Nobody {
             return (self.arranged(&SharedPlanPart::default()), Vec::new());
         }
@@ -79,7 +79,7 @@ impl EdsCluster {
         (endpoints, made.warnings.clone())
     }
 
-    fn current(&self, mesh: &MeshSnapshot, known: &SharedEndpoints) -> Last {
+    fn current(&self, mesh: &MeshSnapshot, known: &EncodedEndpointCache) -> Last {
         let last = self.last.lock().clone();
         let last = match last {
             Some(last) if Arc::ptr_eq(&last.as_of, &mesh.as_of) => return last,
@@ -124,7 +124,7 @@ impl EdsCluster {
 /// Adds the endpoints of these clusters, and any warnings about them, to a plan.
 pub(super) fn add_endpoints(
     mesh: &MeshSnapshot,
-    known: &SharedEndpoints,
+    known: &EncodedEndpointCache,
     clusters: &[Arc<EdsCluster>],
     plan: &mut ProxyConfigPlan,
     reads: &mut ConfigDependencies,

@@ -7,14 +7,14 @@ use std::{
 };
 
 use ursa_model::kind::mesh_service::ServiceState;
-use ursa_zone_world::{changes::DependencyTopic, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, world::MeshSnapshot};
 
 use super::{eds::EdsCluster, shared::MeshCache};
 use crate::{
     Builder, ProxyConfigPlan,
     encode::{self, tables},
     plan::{LoadAssignmentPlan, SharedPlanPart},
-    snapshot::{EndpointSource, ProxySnapshot, XdsResourceSet, XdsType},
+    snapshot::{ProxyEndpointBuilder, ProxySnapshot, XdsResourceSet, XdsType},
 };
 
 /// The parts of a plan that follow the instances of services.
@@ -84,7 +84,7 @@ impl Builder<'_> {
     }
 
     /// Returns the handle that rebuilds the plan's endpoints. A plan with both shared and own endpoints has none.
-    pub(crate) fn take_endpoint_source(&mut self) -> Option<Arc<dyn EndpointSource>> {
+    pub(crate) fn take_endpoint_source(&mut self) -> Option<Arc<dyn ProxyEndpointBuilder>> {
         let Followed { parts, tables, states } = std::mem::take(&mut self.followed);
         if let Some(outbounds) = &self.shared.outbounds {
             return parts.is_empty().then(|| outbounds.endpoint_source(self.for_all));
@@ -92,7 +92,7 @@ impl Builder<'_> {
         let mut by_service = Vec::new();
         for (index, part) in parts.iter().enumerate() {
             by_service.extend(part.cluster.topics.iter().filter_map(|topic| match topic {
-                DependencyTopic::Behind(service) => Some((service.clone(), index)),
+                ConfigDependencyKey::Behind(service) => Some((service.clone(), index)),
                 _ => None,
             }));
         }
@@ -161,7 +161,7 @@ impl Fixed {
     }
 }
 
-impl EndpointSource for OwnEndpoints {
+impl ProxyEndpointBuilder for OwnEndpoints {
     fn update(&self, mesh: &MeshSnapshot, snapshot: &mut ProxySnapshot) -> Option<()> {
         let (fixed, mut tables) = (self.fixed.clone(), self.tables.clone());
         let mut plan = ProxyConfigPlan {

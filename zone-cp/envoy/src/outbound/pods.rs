@@ -22,7 +22,7 @@ use ursa_model::{
     service_labels::excludes_port,
 };
 use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, callable};
-use ursa_zone_world::{changes::DependencyTopic, directory::HEADLESS, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, directory::HEADLESS, world::MeshSnapshot};
 
 use super::{listener, own_zone};
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
     plan::{
         ClusterPlan, IpAndPort, RouteConfig, WeightedTarget,
         cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
-        listener::{ConnectionHandler, ConnectionSource, HttpManager, TcpProxy},
+        listener::{ConnectionHandler, ConnectionSource, HttpConnectionManagerPlan, TcpProxy},
         route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
     },
     policy,
@@ -58,7 +58,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         .filter(|ip| ip.is_ipv4() || builder.redirected.ipv6);
     let addresses: BTreeSet<IpAddr> = addresses.copied().collect();
     for ip in addresses {
-        builder.reads.add(&DependencyTopic::Pod(ip));
+        builder.reads.add(&ConfigDependencyKey::Pod(ip));
         let Some(pod) = mesh.pods.at(ip).filter(|pod| pod.resource.key != own.resource.key) else {
             continue;
         };
@@ -138,11 +138,11 @@ fn build_port(builder: &mut Builder<'_>, to: &DestinationPort<'_>, socket: IpAnd
     let mut handler = if to.port.is_http_like() {
         let routes = routes(builder, to, targets);
         builder.plan.routes.insert(name.clone(), routes);
-        ConnectionHandler::Http(HttpManager {
+        ConnectionHandler::Http(HttpConnectionManagerPlan {
             routes: name.clone(),
             grpc_stats: to.port.app_protocol == "grpc",
             normalize_path: builder.matched.proxy.contains_key(&Kind::MeshProxyPatch),
-            ..HttpManager::new(&called)
+            ..HttpConnectionManagerPlan::new(&called)
         })
     } else {
         ConnectionHandler::Tcp(TcpProxy {

@@ -13,10 +13,10 @@ use std::{
 use parking_lot::Mutex;
 use ursa_model::{ResourceKey, kind::mesh_service::MeshServicePort};
 use ursa_policy::DestinationPort;
-use ursa_zone_world::{changes::DependencyTopic, world::VersionStamp};
+use ursa_zone_world::{changes::ConfigDependencyKey, world::MeshPartVersion};
 
 use super::{
-    EdsCluster, SharedParts,
+    EdsCluster, SharedProxyConfig,
     all::{Caller, KEPT},
     handler_to,
 };
@@ -34,16 +34,16 @@ pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 /// The cached outbounds, one per called port, for all proxies with the same policies and identity.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// The version of [`DependencyTopic::Everything`] when this cache was created. The cache is dropped when that version changes.
-    stamp: VersionStamp,
+    /// The version of [`ConfigDependencyKey::Everything`] when this cache was created. The cache is dropped when that version changes.
+    stamp: MeshPartVersion,
     /// The cached outbounds, by destination and port number.
-    known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
+    known: Mutex<HashMap<(ResourceKey, u32), Arc<OutboundPortPlan>>>,
 }
 
 /// The clusters, routes and handler for calls to one port of a destination. It does not include the listener's socket. The clusters are in
 /// a `Vec` to save memory: a `BTreeMap` would allocate room for eleven clusters in each node.
 #[derive(Debug)]
-pub struct CalledPort {
+pub struct OutboundPortPlan {
     /// The name of the outbound's routes, and of its first listener.
     pub(super) name: String,
     /// The handler for the connections of the outbound's listener.
@@ -55,7 +55,7 @@ pub struct CalledPort {
     /// The called port. The cache compares all its fields, because two ports of a destination can have the same number.
     port: MeshServicePort,
     /// The parts of the mesh that this outbound depends on, each with its version at build time.
-    read: Vec<(DependencyTopic, VersionStamp)>,
+    read: Vec<(ConfigDependencyKey, MeshPartVersion)>,
     encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
 }
 
@@ -63,7 +63,7 @@ impl SharedPorts {
     /// Returns the cached outbounds for the policies and identity of the proxy that is being built. Creates an empty cache if there is
     /// none.
     pub(super) fn of(&self, builder: &Builder<'_>) -> Arc<Ports> {
-        let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&DependencyTopic::Everything));
+        let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&ConfigDependencyKey::Everything));
         let mut kept = self.0.lock();
         let at = kept.iter().rposition(|(known, ports)| ports.stamp == stamp && known.same(&caller));
         let ports = match at {
@@ -85,14 +85,14 @@ impl SharedPorts {
 }
 
 impl Ports {
-    pub(super) fn get(&self, proxy: &Builder<'_>, backend: &DestinationPort<'_>) -> Arc<CalledPort> {
+    pub(super) fn get(&self, proxy: &Builder<'_>, backend: &DestinationPort<'_>) -> Arc<OutboundPortPlan> {
         let key = (backend.destination.resource().key.clone(), backend.port.port);
         let known = self.known.lock().get(&key).cloned();
         if let Some(known) = known.filter(|known| known.port == *backend.port && known.is_current(proxy)) {
             return known;
         }
         // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
-        let made = Arc::new(CalledPort::new(proxy, backend));
+        let made = Arc::new(OutboundPortPlan::new(proxy, backend));
         let mut known = self.known.lock();
         // Before the map grows, drop the ports of destinations that changed or are gone.
         if known.len() == known.capacity() {
@@ -105,7 +105,7 @@ impl Ports {
     }
 }
 
-impl CalledPort {
+impl OutboundPortPlan {
     pub(super) fn new(proxy: &Builder<'_>, backend: &DestinationPort<'_>) -> Self {
         let mut builder = Builder {
             plan: ProxyConfigPlan::default(),
@@ -115,7 +115,7 @@ impl CalledPort {
             reads: ConfigDependencies::default(),
             followed: Default::default(),
             ports: None,
-            shared: SharedParts::default(),
+            shared: SharedProxyConfig::default(),
             tracer: None,
             system_ca: None,
             files: None,
@@ -125,7 +125,7 @@ impl CalledPort {
         let name = kri.to_string();
         builder.reads.destination(backend.destination.resource());
         let (handler, routes) = handler_to(&mut builder, backend, &kri, &name);
-        let stamped = |topic: DependencyTopic| {
+        let stamped = |topic: ConfigDependencyKey| {
             let stamp = proxy.mesh.stamp(&topic);
             (topic, stamp)
         };
@@ -147,7 +147,7 @@ impl CalledPort {
     }
 
     /// Returns the parts of the mesh that the outbound depends on.
-    pub(super) fn topics(&self) -> impl Iterator<Item = &DependencyTopic> {
+    pub(super) fn topics(&self) -> impl Iterator<Item = &ConfigDependencyKey> {
         self.read.iter().map(|(topic, _)| topic)
     }
 
@@ -164,7 +164,7 @@ impl CalledPort {
     }
 }
 
-impl PartialEq for CalledPort {
+impl PartialEq for OutboundPortPlan {
     fn eq(&self, other: &Self) -> bool {
         (&self.name, &self.clusters, &self.routes) == (&other.name, &other.clusters, &other.routes)
     }

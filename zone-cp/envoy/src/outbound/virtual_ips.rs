@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ursa_model::{Kind, Kri};
 use ursa_policy::{DestinationPort, ServiceDestination, callable, names_of_callable};
-use ursa_zone_world::{changes::DependencyTopic, demand::OnDemandServices, directory::DnsRecords, pods, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, demand::OnDemandServices, directory::DnsRecords, pods, world::MeshSnapshot};
 
 use super::{all, build_to};
 use crate::{
@@ -101,14 +101,14 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: OnDemandServic
         service.counted_as.extend(clusters.map(|cluster| cluster.name.clone()));
     }
     builder.plan.chosen = Some(Arc::new(chosen));
-    builder.reads.add(&DependencyTopic::CustomNames);
+    builder.reads.add(&ConfigDependencyKey::CustomNames);
     Arc::new(mesh.directory.partial_records(destinations.into_iter()))
 }
 
 /// Returns those of the proxy's own addresses that are also destinations, as for a Pod behind a headless Service. No outbound may listen
 /// there, because the proxy's inbounds already do.
 pub(crate) fn own_addresses(builder: &mut Builder<'_>) -> Vec<IpAddr> {
-    pods::addresses(builder.dataplane).for_each(|own| builder.reads.add(&DependencyTopic::Address(own)));
+    pods::addresses(builder.dataplane).for_each(|own| builder.reads.add(&ConfigDependencyKey::Address(own)));
     pods::addresses(builder.dataplane)
         .filter(|own| builder.mesh.directory.at(*own).is_some())
         .collect()

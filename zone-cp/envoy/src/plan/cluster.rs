@@ -6,7 +6,7 @@ use serde::Serialize;
 use ursa_model::kind::mesh_external_service::TlsVersion;
 
 use super::{
-    EnvoyTimeout, IpAndPort, PeerKind, TextMatch, balancer::BalancerPlan, circuit_breaker::CircuitBreakerPlan,
+    EnvoyTimeout, IpAndPort, ProxyPeerKind, TextMatch, balancer::BalancerPlan, circuit_breaker::CircuitBreakerPlan,
     health_check::HealthCheckPlan, tls::TlsParams,
 };
 
@@ -133,11 +133,11 @@ impl ClusterPlan {
     }
 
     /// Returns the least trusted kind of peer among the cluster's hosts.
-    pub fn peer(&self) -> PeerKind {
+    pub fn peer(&self) -> ProxyPeerKind {
         match self.leg {
-            Some(CrossZoneHop::ToApplication) => PeerKind::Application,
-            _ if self.tls.is_some() && !self.has_plain_hosts => PeerKind::Proxy,
-            _ => PeerKind::Stranger,
+            Some(CrossZoneHop::ToApplication) => ProxyPeerKind::Application,
+            _ if self.tls.is_some() && !self.has_plain_hosts => ProxyPeerKind::Proxy,
+            _ => ProxyPeerKind::Stranger,
         }
     }
 }

@@ -21,7 +21,7 @@ pub enum ListenerTransport {
 
 /// TLS that asks for no client certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct PublicTls {
+pub struct GatewayTlsPlan {
     /// Names of the secrets with the certificates. Never empty.
     pub certificates: Vec<String>,
     pub carries: TlsInnerProtocol,
@@ -36,7 +36,7 @@ pub enum TlsInnerProtocol {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct PublicHttp {
+pub struct GatewayHttpPlan {
     /// Number of entries at the end of `x-forwarded-for` that trusted proxies wrote.
     pub trusted_hops: u32,
     pub http3: bool,
@@ -60,7 +60,7 @@ pub struct VirtualHost {
     pub filters: Vec<FilterExtension>,
     /// The HTTP filters that check every request for this host. They run in the listener's slot for guards.
     pub guards: Vec<FilterExtension>,
-    /// Names of the [`PublicHttp::guards`] that are enabled for this host. They run after `guards`.
+    /// Names of the [`GatewayHttpPlan::guards`] that are enabled for this host. They run after `guards`.
     pub listener_guards: Vec<String>,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,

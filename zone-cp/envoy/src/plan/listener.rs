@@ -12,8 +12,8 @@ use ursa_model::kind::mesh_trace::SpanTag;
 use ursa_zone_world::ranges::CidrRange;
 
 use super::{
-    EnvoyTimeout, FilterExtension, IpAndPort, PeerKind, WeightedTarget,
-    gateway::{ListenerTransport, PublicHttp, PublicTls},
+    EnvoyTimeout, FilterExtension, IpAndPort, ProxyPeerKind, WeightedTarget,
+    gateway::{GatewayHttpPlan, GatewayTlsPlan, ListenerTransport},
     permission::RbacPlan,
     retry::BackOffPlan,
     tls::TlsParams,
@@ -181,7 +181,7 @@ pub struct FilterChain {
     pub tls: Option<DownstreamTls>,
     /// Terminates TLS from clients outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub public_tls: Option<PublicTls>,
+    pub public_tls: Option<GatewayTlsPlan>,
     /// Network filters of policies, in front of the handler.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<FilterExtension>,
@@ -202,7 +202,7 @@ pub struct SharedChainPorts {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum ConnectionHandler {
-    Http(HttpManager),
+    Http(HttpConnectionManagerPlan),
     Tcp(TcpProxy),
 }
 
@@ -279,7 +279,7 @@ impl ConnectionHandler {
 
     /// Makes the handler count the outcome of each call, with `listener` as the listener name in the counters.
     pub fn count_as(&mut self, listener: &str, has_call_log: bool) {
-        let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
+        let (Self::Http(HttpConnectionManagerPlan { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
         *counted_as = Some(CallStatsPlan {
             listener: listener.to_owned(),
             has_call_log,
@@ -289,7 +289,7 @@ impl ConnectionHandler {
 
     /// Makes a handler that counts its calls use the `stat_name` of their cluster.
     pub fn count_by_stat_name(&mut self) {
-        let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
+        let (Self::Http(HttpConnectionManagerPlan { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
         if let Some(counting) = counted_as {
             counting.by_stat_name = true;
         }
@@ -310,9 +310,9 @@ impl ListenerPlan {
         for chain in &mut self.chains {
             if let ConnectionHandler::Http(http) = &mut chain.handler {
                 http.peer = Some(match (&chain.tls, self.direction) {
-                    (Some(_), _) => PeerKind::Proxy,
-                    (None, ListenerDirection::Outbound) => PeerKind::Application,
-                    (None, ListenerDirection::Inbound | ListenerDirection::Unspecified) => PeerKind::Stranger,
+                    (Some(_), _) => ProxyPeerKind::Proxy,
+                    (None, ListenerDirection::Outbound) => ProxyPeerKind::Application,
+                    (None, ListenerDirection::Inbound | ListenerDirection::Unspecified) => ProxyPeerKind::Stranger,
                 });
             }
         }
@@ -342,7 +342,7 @@ impl ListenerPlan {
     }
 }
 
-impl HttpManager {
+impl HttpConnectionManagerPlan {
     /// Returns an HTTP connection manager with default settings. `name` is used for both its route configuration and its statistics.
     pub fn new(name: &str) -> Self {
         Self {
@@ -403,7 +403,7 @@ impl TcpProxy {
 
 /// An HTTP connection manager whose routes come over RDS.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct HttpManager {
+pub struct HttpConnectionManagerPlan {
     pub stat_prefix: String,
     /// Name of the route configuration.
     pub routes: String,
@@ -433,7 +433,7 @@ pub struct HttpManager {
     pub window: Option<u32>,
     /// The kind of client that the manager's defaults suit. `None` keeps the defaults with which a running Envoy has started.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer: Option<PeerKind>,
+    pub peer: Option<ProxyPeerKind>,
     /// Whether a caller gets upstream connections of its own for a login that belongs to a connection, such as NTLM.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub separates_logins: bool,
@@ -458,7 +458,7 @@ pub struct HttpManager {
     pub tracing: Option<TracingPlan>,
     /// The additional HTTP settings of a gateway's listener.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub public: Option<PublicHttp>,
+    pub public: Option<GatewayHttpPlan>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

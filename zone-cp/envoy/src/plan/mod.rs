@@ -36,7 +36,7 @@ pub use endpoint::LoadAssignmentPlan;
 pub use extension::FilterExtension;
 pub use listener::ListenerPlan;
 pub use metrics::MetricsPlan;
-pub use peer::PeerKind;
+pub use peer::ProxyPeerKind;
 pub use route::RouteConfig;
 pub use secret::SdsSecret;
 pub use shared::SharedPlanPart;

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// The kind of program at the other end of a proxy's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum PeerKind {
+pub enum ProxyPeerKind {
     /// The application beside this sidecar.
     Application,
     /// Another proxy of the mesh, with mutual TLS.

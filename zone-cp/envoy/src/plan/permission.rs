@@ -27,7 +27,7 @@ pub struct RbacPlan {
 
 /// The forms of request that a proxy refuses before its guards run, because the application would get another request than the guards saw.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct RequestCheck {
+pub struct AmbiguousRequestCheck {
     /// Whether to refuse a path that is not normalized. Only a connection that is older than the listener's normalization has such paths.
     pub paths: bool,
     /// Whether to refuse an upgrade whose method is not GET. Over HTTP/2, Envoy forwards an upgrade without its method.

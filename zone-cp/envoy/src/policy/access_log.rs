@@ -26,7 +26,7 @@ use ursa_model::{
     },
     log_format::{self, LogFormatPart, LogPlaceholder},
 };
-use ursa_policy::{InboundRules, ResourceRules};
+use ursa_policy::{InboundRules, OutboundResourceRules};
 use ursa_zone_world::proxy::PROXY;
 
 use super::{Effect, Inbound};
@@ -80,7 +80,13 @@ impl Effect for AccessLogs {
 
     /// Adds the access logs of an outbound. Requests that take a MeshHTTPRoute with its own log settings use those settings. All other
     /// requests use the destination's settings.
-    fn outbound_with_routes(&self, rules: &ResourceRules, destination: &Kri, routes: &BTreeSet<&Kri>, handler: &mut ConnectionHandler) {
+    fn outbound_with_routes(
+        &self,
+        rules: &OutboundResourceRules,
+        destination: &Kri,
+        routes: &BTreeSet<&Kri>,
+        handler: &mut ConnectionHandler,
+    ) {
         let traffic = Traffic::own(destination.name.clone());
         let named = routes.iter().filter_map(|route| Some((over(route), rules.exactly(route)?)));
         let named: Vec<_> = named.collect();
@@ -92,7 +98,7 @@ impl Effect for AccessLogs {
         }
     }
 
-    fn passthrough(&self, rules: &ResourceRules, handler: &mut ConnectionHandler) {
+    fn passthrough(&self, rules: &OutboundResourceRules, handler: &mut ConnectionHandler) {
         let of_mesh = rules.get(&Kri::default()).and_then(|rule| rule.conf());
         Traffic::own("external".into()).log(of_mesh, None, handler);
     }

@@ -5,7 +5,7 @@ use ursa_model::{
     Kind,
     kind::mesh_circuit_breaker::{CircuitBreakerConf, ConsecutiveFailures, OutlierDetection},
 };
-use ursa_policy::{DestinationPort, InboundRules, ResourceRules};
+use ursa_policy::{DestinationPort, InboundRules, OutboundResourceRules};
 
 use super::{Effect, Inbound, failover};
 use crate::plan::{
@@ -29,20 +29,20 @@ impl Effect for CircuitBreakers {
         limit(rules.for_all(), cluster);
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+    fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         limit_to(rules, to, cluster, false);
     }
 
     /// Applies an external service's circuit breaker at the zone egress. Only the egress sees the external servers' responses and the total
     /// number of connections to them.
-    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         let servers = to.destination.outside().map_or(0, |service| service.spec.endpoints.len());
         limit_to(rules, to, &mut way.cluster, servers > 1);
     }
 }
 
 /// Applies the limits. If `fails_over` is set, unset fields get defaults that switch to another endpoint immediately.
-fn limit_to(rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan, fails_over: bool) {
+fn limit_to(rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan, fails_over: bool) {
     let conf: Option<CircuitBreakerConf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
     let outliers = conf.as_ref().and_then(|conf| conf.outlier_detection.as_ref());
     let is_off = outliers.is_some_and(|outliers| outliers.disabled == Some(true));

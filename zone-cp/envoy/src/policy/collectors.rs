@@ -17,7 +17,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_zone_world::{changes::DependencyTopic, world::MeshSnapshot};
+use ursa_zone_world::{changes::ConfigDependencyKey, world::MeshSnapshot};
 
 use crate::{
     Builder,
@@ -99,13 +99,13 @@ impl Collector {
         // A name from a user's HostnameGenerator may also exist outside of the mesh.
         let is_only_in_mesh = virtual_ip.is_some() || host.ends_with(".mesh.local");
         if !is_only_in_mesh {
-            builder.reads.add(&DependencyTopic::CustomNames);
+            builder.reads.add(&ConfigDependencyKey::CustomNames);
         }
         if let Some(address) = virtual_ip
             .or_else(|| mesh.directory.resolve(&host).map(Into::into))
             .filter(|_| !self.is_tls)
         {
-            builder.reads.add(&DependencyTopic::Address(address));
+            builder.reads.add(&ConfigDependencyKey::Address(address));
             for destination in mesh.directory.all_at(address).filter_map(|kri| mesh.destinations.get(kri)) {
                 builder.reads.destination(destination.resource());
                 let port = destination.ports().iter().find(|port| u16::try_from(port.port) == Ok(self.port));

@@ -38,7 +38,7 @@ use super::{Effect, Inbound};
 use crate::{
     encode::{duration, grpc},
     plan::FilterExtension,
-    quotas::{KEY, RATE_LIMIT_TIMEOUT, RateLimitTerms, cluster},
+    quotas::{KEY, RATE_LIMIT_TIMEOUT, RateLimitParams, cluster},
 };
 
 /// Two variants of the rate limit filter. They call the control plane through different clusters. Runtime keys in an Envoy's bootstrap
@@ -135,7 +135,7 @@ fn sets_rate(conf: &Value) -> bool {
 #[derive(Clone, Debug, Serialize)]
 struct Limit {
     mesh: String,
-    terms: RateLimitTerms,
+    terms: RateLimitParams,
 }
 
 impl Limit {
@@ -146,7 +146,7 @@ impl Limit {
         let headers = headers.set.into_iter().chain(headers.add).flatten();
         Some(Self {
             mesh: source.policy.mesh.clone(),
-            terms: RateLimitTerms {
+            terms: RateLimitParams {
                 policy: source.policy.to_string(),
                 rule: source.rule_index,
                 caller: caller.and_then(|caller| serde_json::to_string(caller).ok()).unwrap_or_default(),

@@ -8,7 +8,7 @@ use ursa_model::{
     duration::GoDuration,
     kind::mesh_health_check::{GrpcHealthCheck, HealthCheckConf, HttpHealthCheck, TcpHealthCheck, payload},
 };
-use ursa_policy::{DestinationPort, ResourceRules};
+use ursa_policy::{DestinationPort, OutboundResourceRules};
 
 use super::{Effect, Inbound};
 use crate::plan::{
@@ -34,7 +34,7 @@ impl Effect for HealthChecks {
         Kind::MeshHealthCheck
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+    fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let conf: Option<HealthCheckConf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
         if let Some(conf) = conf {
             cluster.fails_on_panic = conf.fail_traffic_on_panic == Some(true);
@@ -44,7 +44,7 @@ impl Effect for HealthChecks {
 
     /// Makes the zone egress run health checks against each server of an external service. A sidecar cannot do that: its checks go through
     /// the egress, so they only show that at least one server is healthy.
-    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }
 }

@@ -14,7 +14,7 @@ use envoy_types::{
 use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_jwt::{ClaimToHeader, HeaderSource, JwtConf, JwtPresence, JwtProviderConf, JwtSources};
-use ursa_zone_world::external_sources::KeySets;
+use ursa_zone_world::external_sources::JwksByUrl;
 
 use super::{
     forged_headers,
@@ -42,7 +42,7 @@ const NO_KEY_ID: &str = "nobody's key";
 const NOBODY: &str = "nobody: the provider is missing";
 
 /// Builds the guard for a merged MeshJWT. `title` names the port in warnings.
-pub(crate) fn guard(conf: JwtConf, sets: &KeySets, title: &str, is_http: bool) -> Built {
+pub(crate) fn guard(conf: JwtConf, sets: &JwksByUrl, title: &str, is_http: bool) -> Built {
     let mut guard = Guard::default();
     let lost_providers = conf.providers.is_none() && conf.requirements.is_some();
     let mut providers: Vec<(JwtProviderConf, String)> = conf

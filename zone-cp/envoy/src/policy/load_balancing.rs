@@ -9,7 +9,7 @@ use ursa_model::{
     },
     service_labels::SESSION_AFFINITY,
 };
-use ursa_policy::{DestinationPort, ResourceRule, ResourceRules};
+use ursa_policy::{DestinationPort, OutboundResourceRule, OutboundResourceRules};
 
 use super::{Effect, Inbound, forward};
 use crate::plan::{
@@ -30,7 +30,7 @@ impl Effect for LoadBalancing {
         Kind::MeshLoadBalancingStrategy
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+    fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
         cluster.balancer = conf.load_balancer.as_ref().map(BalancerPlan::of);
         // Do not use locality weights for an external service. Neither its servers nor the zone egresses have labels that could be compared
@@ -38,7 +38,7 @@ impl Effect for LoadBalancing {
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
     }
 
-    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
+    fn route(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         let destination = to.kri();
         let rule = match over {
             Some(route) => rules.get_for_route(route, &destination),
@@ -48,7 +48,7 @@ impl Effect for LoadBalancing {
         forward.hash = hashed.iter().filter_map(HashPolicyPlan::of).collect();
     }
 
-    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
         for forward in way.routes().filter_map(|(_, route)| forward(route)) {
             self.route(rules, to, None, forward);
@@ -62,7 +62,7 @@ pub(crate) fn has_affinity(to: &DestinationPort<'_>) -> bool {
     to.destination.service_labels().contains_key(SESSION_AFFINITY)
 }
 
-fn conf(rule: Option<&ResourceRule>) -> Option<LoadBalancingConf> {
+fn conf(rule: Option<&OutboundResourceRule>) -> Option<LoadBalancingConf> {
     rule?.conf()
 }
 

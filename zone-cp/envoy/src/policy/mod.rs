@@ -10,7 +10,7 @@ use std::{
 };
 
 use ursa_model::{Kind, Kri, kind::caller::CallerMatch};
-use ursa_policy::{DestinationPort, InboundRules, ProxyPolicies, ResourceRule, ResourceRules};
+use ursa_policy::{DestinationPort, InboundRules, OutboundResourceRule, OutboundResourceRules, ProxyPolicies};
 
 use super::plan::{
     ClusterPlan, FilterExtension, RouteConfig,
@@ -69,23 +69,29 @@ pub(super) trait Effect: Sync {
     fn ingress(&self, _rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, _cluster: &mut ClusterPlan) {}
 
     /// Changes the handler of an outbound listener.
-    fn outbound(&self, _rules: &ResourceRules, _destination: &Kri, _handler: &mut ConnectionHandler) {}
+    fn outbound(&self, _rules: &OutboundResourceRules, _destination: &Kri, _handler: &mut ConnectionHandler) {}
 
     /// Changes the handler of an outbound listener, given the MeshHTTPRoutes that its requests may take.
-    fn outbound_with_routes(&self, _rules: &ResourceRules, _destination: &Kri, _routes: &BTreeSet<&Kri>, _handler: &mut ConnectionHandler) {
+    fn outbound_with_routes(
+        &self,
+        _rules: &OutboundResourceRules,
+        _destination: &Kri,
+        _routes: &BTreeSet<&Kri>,
+        _handler: &mut ConnectionHandler,
+    ) {
     }
 
     /// Changes the handler for connections to addresses outside of the mesh.
-    fn passthrough(&self, _rules: &ResourceRules, _handler: &mut ConnectionHandler) {}
+    fn passthrough(&self, _rules: &OutboundResourceRules, _handler: &mut ConnectionHandler) {}
 
     /// Changes the cluster of a destination's port.
-    fn cluster(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _cluster: &mut ClusterPlan) {}
+    fn cluster(&self, _rules: &OutboundResourceRules, _to: &DestinationPort<'_>, _cluster: &mut ClusterPlan) {}
 
     /// Changes one route to a destination's port. `over` is its MeshHTTPRoute, or `None` for the default route.
-    fn route(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _over: Option<&Kri>, _forward: &mut ForwardAction) {}
+    fn route(&self, _rules: &OutboundResourceRules, _to: &DestinationPort<'_>, _over: Option<&Kri>, _forward: &mut ForwardAction) {}
 
     /// Changes a zone egress' chain and cluster for an external service.
-    fn outside(&self, _rules: &ResourceRules, _to: &DestinationPort<'_>, _way: &mut Inbound) {}
+    fn outside(&self, _rules: &OutboundResourceRules, _to: &DestinationPort<'_>, _way: &mut Inbound) {}
 }
 
 /// The effects of all policy kinds, except these eight:
@@ -185,7 +191,7 @@ pub(super) fn ingress(matched: &ProxyPolicies, section: &str, sni: &str, chain: 
 }
 
 /// Calls `change` with the effect and the `to` rules of each policy kind that has such rules. It applies policies to an outbound.
-fn each(matched: &ProxyPolicies, mut change: impl FnMut(&dyn Effect, &ResourceRules)) {
+fn each(matched: &ProxyPolicies, mut change: impl FnMut(&dyn Effect, &OutboundResourceRules)) {
     for effect in EFFECTS {
         if let Some(rules) = matched.outbound.get(&effect.kind()) {
             change(*effect, rules);
@@ -199,7 +205,7 @@ fn rules_of_cluster<'a>(
     matched: &'a ProxyPolicies,
     kind: Kind,
     to: &DestinationPort<'_>,
-) -> impl Iterator<Item = &'a ResourceRule> + use<'a> {
+) -> impl Iterator<Item = &'a OutboundResourceRule> + use<'a> {
     let (rules, routes) = (matched.outbound.get(&kind), matched.outbound.get(&Kind::MeshHTTPRoute));
     let is_routed = move |kri: &Kri| kri.kind() == Some(Kind::MeshHTTPRoute) || routes.is_some_and(|routes| routes.get(kri).is_some());
     let all = rules.into_iter().flat_map(|rules| rules.iter());

@@ -25,7 +25,9 @@ use ursa_policy::ProxyPolicies;
 use crate::plan::{
     ClusterPlan, RouteConfig, WeightedTarget,
     cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
-    listener::{CidrPrefix, ConnectionHandler, FilterChain, FilterChainCondition, HttpManager, PortFilter, SniffedProtocol, TcpProxy},
+    listener::{
+        CidrPrefix, ConnectionHandler, FilterChain, FilterChainCondition, HttpConnectionManagerPlan, PortFilter, SniffedProtocol, TcpProxy,
+    },
     route::{ForwardAction, HeaderEdits, PathMatchPlan, RouteActionPlan, RouteMatch, RoutePlan},
 };
 
@@ -167,7 +169,7 @@ fn route(name: &str, headers: Vec<HeaderMatch>, action: RouteActionPlan) -> Rout
 }
 
 fn http(name: &str) -> ConnectionHandler {
-    ConnectionHandler::Http(HttpManager::new(name))
+    ConnectionHandler::Http(HttpConnectionManagerPlan::new(name))
 }
 
 /// Builds the filter chains that allow the connections described by these MeshPassthrough matches. `ipv6` selects the address family.

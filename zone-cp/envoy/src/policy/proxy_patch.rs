@@ -22,7 +22,7 @@ use crate::{
     encode::{ByType, changed, connection_filters},
     names,
     plan::{ProxyConfigPlan, cluster::ClusterDiscovery, listener::ListenerDirection},
-    snapshot::{ResourceFallbacks, XdsResource, XdsType},
+    snapshot::{XdsResource, XdsResourceFallbacks, XdsType},
 };
 
 mod filters;
@@ -71,8 +71,8 @@ struct Original<'a> {
 }
 
 /// Applies a plan's modifications to its resources. Returns the fallbacks for resources that Envoy rejects, and warnings.
-pub(crate) fn apply(plan: &ProxyConfigPlan, resources: &mut ByType) -> (ResourceFallbacks, Vec<String>) {
-    let (mut fallbacks, mut problems) = (ResourceFallbacks::new(), BTreeSet::new());
+pub(crate) fn apply(plan: &ProxyConfigPlan, resources: &mut ByType) -> (XdsResourceFallbacks, Vec<String>) {
+    let (mut fallbacks, mut problems) = (XdsResourceFallbacks::new(), BTreeSet::new());
     if plan.patches.is_empty() {
         return (fallbacks, Vec::new());
     }

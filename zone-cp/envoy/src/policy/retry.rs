@@ -7,7 +7,7 @@ use ursa_model::{
     Kind, Kri,
     kind::mesh_retry::{self, HttpRetryOn, RetryConf, RetryPredicateType, grpc_retry_on},
 };
-use ursa_policy::{DestinationPort, ProxyPolicies, ResourceRules, defaults};
+use ursa_policy::{DestinationPort, OutboundResourceRules, ProxyPolicies, defaults};
 
 use super::{Effect, failover};
 use crate::plan::{
@@ -27,7 +27,7 @@ impl Effect for Retries {
     }
 
     /// Sets the number of connection attempts of a TCP proxy, including the first one.
-    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
+    fn outbound(&self, rules: &OutboundResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
         let ConnectionHandler::Tcp(tcp) = handler else { return };
         let conf: Option<RetryConf> = rules.get(destination).and_then(|rule| rule.conf());
         let attempts = conf.and_then(|conf| conf.tcp?.max_connect_attempt);
@@ -45,15 +45,15 @@ impl Effect for Retries {
     ///
     /// If a MeshRetry applies but has no `grpc` section, a gRPC call is retried only if it never reached the application. This behaviour
     /// cannot be expressed with `grpc.retryOn`.
-    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
+    fn route(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         forward.retry = of_route(rules, to, over);
     }
 }
 
 /// Returns the retries of a route to a port. `over` is its MeshHTTPRoute, or `None` for the default route.
-fn of_route(rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>) -> Option<RetryPolicy> {
+fn of_route(rules: &OutboundResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>) -> Option<RetryPolicy> {
     let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
-    let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
+    let of = |rule: Option<&ursa_policy::OutboundResourceRule>| retry_policy(&rule?.conf()?, protocol);
     let of_route = over.and_then(|route| of(rules.get_for_route(route, &destination)));
     let said = of_route.or_else(|| of(rules.get(&destination)));
     let spans_zones = to.destination.spans_zones();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ursa_model::{Kind, Kri, duration::GoDuration, kind::mesh_timeout::MeshTimeoutConf};
-use ursa_policy::{DestinationPort, InboundRules, ProxyPolicies, ResourceRules};
+use ursa_policy::{DestinationPort, InboundRules, OutboundResourceRules, ProxyPolicies};
 
 use super::{Effect, Inbound, failover, forward, rules_of_cluster};
 use crate::plan::{
@@ -142,11 +142,11 @@ impl Effect for Timeouts {
         timeout.set_handler(&mut chain.handler);
     }
 
-    fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
+    fn outbound(&self, rules: &OutboundResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
         TimeoutConf::of(rules, destination).set_handler(handler);
     }
 
-    fn cluster(&self, rules: &ResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+    fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let conf: MeshTimeoutConf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
         let mut timeout = TimeoutConf::from(&conf);
         if conf.connection_timeout.is_none() && to.destination.spans_zones() {
@@ -156,7 +156,7 @@ impl Effect for Timeouts {
         timeout.set_cluster(HttpProtocol::parse(&to.port.app_protocol), cluster);
     }
 
-    fn route(&self, rules: &ResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
+    fn route(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         let destination = to.kri();
         let mut timeout = TimeoutConf::of(rules, &destination);
         let of_route = over.and_then(|route| rules.get_for_route(route, &destination)?.conf());
@@ -169,7 +169,7 @@ impl Effect for Timeouts {
 
     /// Applies an external service's connection timeouts at the zone egress, because the egress opens the connections to the external
     /// servers. Request timeouts are set in the caller's proxy, or by the `rules` of a policy that targets the egress.
-    fn outside(&self, rules: &ResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
+    fn outside(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, way: &mut Inbound) {
         let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<MeshTimeoutConf>()) else {
             return;
         };
@@ -203,7 +203,7 @@ fn has_limits(protocol: Option<HttpProtocol>) -> bool {
 
 impl TimeoutConf {
     /// Returns the timeouts that apply to a destination as a whole.
-    fn of(rules: &ResourceRules, destination: &Kri) -> Self {
+    fn of(rules: &OutboundResourceRules, destination: &Kri) -> Self {
         let conf: Option<MeshTimeoutConf> = rules.get(destination).and_then(|rule| rule.conf());
         Self::from(&conf.unwrap_or_default())
     }

@@ -15,7 +15,7 @@ use ursa_runtime::{
     CancellationToken,
     lease::Deadline,
     serve::{self, ListenerLimits, ListenerMetricFamilies},
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
     tls::{ServerTls, TlsVersions},
 };
 
@@ -63,7 +63,7 @@ impl Server {
         let (config, tasks) = (tls.server_config_for(&["http/1.1"], TlsVersions::Tls12AndTls13), self.tasks.clone());
         tls.keep_fresh(&self.tasks);
         info!(server = "webhooks", %address, "listening");
-        self.tasks.spawn("webhooks", OnExit::Shutdown, move |cancel| {
+        self.tasks.spawn("webhooks", TaskExitPolicy::Shutdown, move |cancel| {
             serve::https(listener, config, router, limits, tasks, cancel)
         });
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ursa_diagnosis::{CheckFinding, CheckStatus, FindingSubject, listed};
 use ursa_model::{
     kind::mesh::{BY_NAME, PORT_PROTOCOLS},
-    port_protocol::{PortDeclaration, declare_command},
+    port_protocol::{PortProtocolDeclaration, declare_command},
 };
 
 use crate::protocols::UndeclaredPort;
@@ -44,7 +44,7 @@ pub(super) fn findings<'a>(all: impl Iterator<Item = (&'a str, &'a UndeclaredPor
     let lists = others.into_iter().map(|((mesh, namespace), mut ports)| {
         let message = format!(
             "In namespace {namespace}, ports without a protocol stay TCP, so the mesh counts no failed requests at {}",
-            listed(ports.iter().map(PortDeclaration::title))
+            listed(ports.iter().map(PortProtocolDeclaration::title))
         );
         ports.truncate(MAX_PORTS);
         let advice = format!(

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use ursa_model::kind::secret::Secret;
 use ursa_pki::server::ServerCertificate;
 use ursa_plane::ControlPlaneProcess;
-use ursa_runtime::tasks::OnExit;
+use ursa_runtime::tasks::TaskExitPolicy;
 
 use super::{ALL_NAMESPACES, OWNER};
 use crate::{
@@ -131,7 +131,7 @@ impl Inventory {
                 access: access.clone(),
             };
             let to = to.clone();
-            host.tasks.spawn("gateways-watch", OnExit::Ignore, move |cancel| {
+            host.tasks.spawn("gateways-watch", TaskExitPolicy::Ignore, move |cancel| {
                 watch.run(to, move |told| (number, told), cancel)
             });
         }

@@ -12,7 +12,7 @@ use ursa_model::{
 };
 use ursa_state::{
     PutOp, StoreView,
-    records::{self, RecordKind, StoredRecord, UnreadableRecord},
+    records::{self, InternalRecordKind, StoredRecord, UnreadableRecord},
 };
 
 use super::OWNER;
@@ -30,7 +30,7 @@ use crate::{
 pub(super) struct Accepted(Vec<Part<ListenerSpec>>);
 
 impl StoredRecord for Accepted {
-    const KIND: RecordKind = RecordKind::GatewayListeners;
+    const KIND: InternalRecordKind = InternalRecordKind::GatewayListeners;
 }
 
 fn name(owner: &str) -> String {

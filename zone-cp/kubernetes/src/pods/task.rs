@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::{Kind, ResourceKey};
 use ursa_plane::{ControlPlane, ControlPlaneProcess};
-use ursa_runtime::{Backoff, CancellationToken, tasks::OnExit};
+use ursa_runtime::{Backoff, CancellationToken, tasks::TaskExitPolicy};
 use ursa_state::{
     StoreView, WriteOp,
     events::{EventReason, EventRecorder, EventSubject, NewEvent},
@@ -61,24 +61,25 @@ pub(crate) fn start(
         }
     }
     let (to, heard) = mpsc::channel(1024);
-    host.tasks.spawn("kubernetes-exports", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-exports", TaskExitPolicy::Ignore, |cancel| {
         let api = Api::all_with(client.clone(), &export::api_resource("ServiceExport"));
         watch("ServiceExport", api, None, access).run(to.clone(), WatchEvent::Exports, cancel)
     });
-    host.tasks.spawn("kubernetes-nodes", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-nodes", TaskExitPolicy::Ignore, |cancel| {
         watch("Node", Api::all(client.clone()), None, access).run(to.clone(), WatchEvent::Nodes, cancel)
     });
-    host.tasks.spawn("kubernetes-pods", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-pods", TaskExitPolicy::Ignore, |cancel| {
         watch("Pod", Api::all(client.clone()), None, access).run_where(Some(NOT_ENDED), trim, to.clone(), WatchEvent::Pods, cancel)
     });
-    host.tasks.spawn("kubernetes-services", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-services", TaskExitPolicy::Ignore, |cancel| {
         watch("Service", Api::all(client.clone()), None, access).run(to.clone(), WatchEvent::Services, cancel)
     });
-    host.tasks.spawn("kubernetes-slices", OnExit::Ignore, |cancel| {
+    host.tasks.spawn("kubernetes-slices", TaskExitPolicy::Ignore, |cancel| {
         watch("EndpointSlice", Api::all(client.clone()), Some(NOT_OF_SELECTOR), access).run(to.clone(), WatchEvent::Slices, cancel)
     });
-    host.tasks
-        .spawn("kubernetes-trials", OnExit::Ignore, |cancel| restarts.clone().run_trials(cancel));
+    host.tasks.spawn("kubernetes-trials", TaskExitPolicy::Ignore, |cancel| {
+        restarts.clone().run_trials(cancel)
+    });
     let task = Task {
         cluster: Cluster {
             addresses: addresses.to_vec(),
@@ -97,7 +98,7 @@ pub(crate) fn start(
         reported: BTreeMap::new(),
     };
     host.tasks
-        .spawn("kubernetes-mesh", OnExit::Shutdown, |cancel| task.run(heard, cancel));
+        .spawn("kubernetes-mesh", TaskExitPolicy::Shutdown, |cancel| task.run(heard, cancel));
 }
 
 struct Task {

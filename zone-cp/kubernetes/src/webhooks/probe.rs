@@ -18,7 +18,7 @@ use ursa_runtime::{
     Backoff,
     error::ErrorChain,
     lease::{Deadline, within},
-    tasks::OnExit,
+    tasks::TaskExitPolicy,
 };
 use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 
@@ -48,7 +48,7 @@ pub(crate) fn start(client: &Client, config: &Config, zone: &ZoneName, host: &Co
     let prober = Arc::new(Prober::new(client.clone(), config.clone()));
     let (checked, zone, events) = (prober.clone(), EventSubject::zone(zone.as_str()), host.events.clone());
     host.add_check("webhooks", move || Vec::from_iter(checked.finding.lock().clone()));
-    host.tasks.spawn("webhooks-probe", OnExit::Ignore, |cancel| async move {
+    host.tasks.spawn("webhooks-probe", TaskExitPolicy::Ignore, |cancel| async move {
         cancel.run_until_cancelled(Box::pin(prober.run(zone, events))).await;
     });
 }

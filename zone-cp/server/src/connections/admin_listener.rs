@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ursa_model::envoy;
 use ursa_pki::node::{CA_LIFETIME, ClusterCa, ClusterName, node_uri};
-use ursa_questions::question::{EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT, QueryError};
+use ursa_questions::question::{DiagnosticQueryError, EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
@@ -191,7 +191,7 @@ impl AdminListener {
     ///
     /// # Errors
     /// Envoy is not reachable in time, or refuses the request.
-    pub async fn ask(&self, request: &EnvoyRequest) -> Result<Bytes, QueryError> {
+    pub async fn ask(&self, request: &EnvoyRequest) -> Result<Bytes, DiagnosticQueryError> {
         let (mut pause, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
         let mut last = "nobody listens there".to_owned();
         let asked = async {
@@ -206,11 +206,11 @@ impl AdminListener {
         let answer = within(PROXY_TIMEOUT, asked).await;
         match answer {
             Ok((StatusCode::OK, body)) => Ok(body),
-            Ok((status, why)) => Err(QueryError::unanswered(format_args!(
+            Ok((status, why)) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "the proxy's Envoy did not answer ({status}): {}",
                 String::from_utf8_lossy(&why).trim()
             ))),
-            Err(_) => Err(QueryError::unanswered(format_args!(
+            Err(_) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "the proxy's Envoy cannot be reached at {} within {PROXY_TIMEOUT:?}: {last}",
                 self.at
             ))),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tokio::time::Instant;
-use ursa_zone_world::proxy::{ProxyId, ProxyProcess};
+use ursa_zone_world::proxy::{ProxyId, SidecarProcessIdentity};
 
 /// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected
 /// proxy. After that, the connected proxy keeps the name.
@@ -26,8 +26,8 @@ const MAX_CONTESTED: usize = 4_096;
 )]
 pub struct ProxyNameConflict {
     proxy: ProxyId,
-    pub(super) incumbent: ProxyProcess,
-    newcomer: ProxyProcess,
+    pub(super) incumbent: SidecarProcessIdentity,
+    newcomer: SidecarProcessIdentity,
 }
 
 /// Counts how often processes take a proxy's name from each other, to stop two proxies from swapping for ever.
@@ -56,8 +56,8 @@ impl Contests {
     pub(super) fn check(
         &mut self,
         proxy: &ProxyId,
-        incumbent: &ProxyProcess,
-        newcomer: &ProxyProcess,
+        incumbent: &SidecarProcessIdentity,
+        newcomer: &SidecarProcessIdentity,
     ) -> Result<(), Box<ProxyNameConflict>> {
         self.contest(proxy, incumbent, newcomer).map(drop)
     }
@@ -66,8 +66,8 @@ impl Contests {
     pub(super) fn swap(
         &mut self,
         proxy: &ProxyId,
-        incumbent: &ProxyProcess,
-        newcomer: &ProxyProcess,
+        incumbent: &SidecarProcessIdentity,
+        newcomer: &SidecarProcessIdentity,
     ) -> Result<(), Box<ProxyNameConflict>> {
         if let Some(swaps) = self.contest(proxy, incumbent, newcomer)? {
             swaps.times.push_back(Instant::now());
@@ -80,8 +80,8 @@ impl Contests {
     fn contest(
         &mut self,
         proxy: &ProxyId,
-        incumbent: &ProxyProcess,
-        newcomer: &ProxyProcess,
+        incumbent: &SidecarProcessIdentity,
+        newcomer: &SidecarProcessIdentity,
     ) -> Result<Option<&mut Swaps>, Box<ProxyNameConflict>> {
         if incumbent.is_same(newcomer) || newcomer.succeeds(incumbent) {
             return Ok(None);

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
-use ursa_zone_world::changes::{DependencyTopic, MeshChanges};
+use ursa_zone_world::changes::{ConfigDependencyKey, MeshChanges};
 
 use super::{Stale, StreamState};
 
@@ -31,10 +31,10 @@ pub(super) struct Interests {
 
 #[derive(Debug, Default)]
 struct OfMesh {
-    by_topic: HashMap<DependencyTopic, BTreeSet<u64>>,
-    read: HashMap<u64, (Arc<StreamState>, BTreeSet<DependencyTopic>)>,
+    by_topic: HashMap<ConfigDependencyKey, BTreeSet<u64>>,
+    read: HashMap<u64, (Arc<StreamState>, BTreeSet<ConfigDependencyKey>)>,
     /// The recent changes. Each entry has the number of a `ZoneSnapshot` and the topics (parts of the mesh) that changed in it.
-    recent: VecDeque<(u64, Arc<BTreeSet<DependencyTopic>>)>,
+    recent: VecDeque<(u64, Arc<BTreeSet<ConfigDependencyKey>>)>,
     /// `recent` has all changes that came after the `ZoneSnapshot` with this number.
     complete_since: u64,
 }
@@ -42,7 +42,13 @@ struct OfMesh {
 impl Interests {
     /// Records the topics that a stream's configuration was built from. `built` is the number of the `ZoneSnapshot` that the build used.
     /// Returns the part of the configuration that newer snapshots have already made stale.
-    pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<DependencyTopic>, built: u64) -> Stale {
+    pub(super) fn note(
+        &mut self,
+        mesh: &Arc<str>,
+        stream: (u64, &Arc<StreamState>),
+        read: BTreeSet<ConfigDependencyKey>,
+        built: u64,
+    ) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
         let of_mesh = self.meshes.entry(mesh.clone()).or_default();
@@ -97,14 +103,14 @@ impl Interests {
     }
 
     /// Whether the configuration of any xDS stream depends on this topic (a part of the mesh).
-    pub(super) fn is_read(&self, mesh: &str, topic: &DependencyTopic) -> bool {
+    pub(super) fn is_read(&self, mesh: &str, topic: &ConfigDependencyKey) -> bool {
         self.meshes.get(mesh).is_some_and(|of_mesh| of_mesh.by_topic.contains_key(topic))
     }
 }
 
 impl OfMesh {
     /// Removes a stream from the index entries of all topics that its configuration depends on, except for the topics in `but`.
-    fn forget(&mut self, stream: u64, but: &BTreeSet<DependencyTopic>) {
+    fn forget(&mut self, stream: u64, but: &BTreeSet<ConfigDependencyKey>) {
         let read = self.read.get(&stream).map(|(_, read)| read);
         for topic in read.into_iter().flatten().filter(|topic| !but.contains(*topic)) {
             if let Some(streams) = self.by_topic.get_mut(topic) {
@@ -121,7 +127,7 @@ impl OfMesh {
 mod tests {
     use super::*;
 
-    fn changes(topics: &[DependencyTopic]) -> BTreeMap<Arc<str>, MeshChanges> {
+    fn changes(topics: &[ConfigDependencyKey]) -> BTreeMap<Arc<str>, MeshChanges> {
         let topics = topics.iter().cloned().collect();
         BTreeMap::from([(
             "default".into(),
@@ -132,8 +138,8 @@ mod tests {
         )])
     }
 
-    fn workload(name: &str) -> DependencyTopic {
-        DependencyTopic::Behind(name.into())
+    fn workload(name: &str) -> ConfigDependencyKey {
+        ConfigDependencyKey::Behind(name.into())
     }
 
     fn numbers(streams: Concerned) -> Vec<u64> {
@@ -144,13 +150,13 @@ mod tests {
     fn stream_is_stale_if_its_topic_changed_during_the_build() {
         let (mesh, mut interests) = (Arc::from("default"), Interests::default());
         let state = Arc::default();
-        let note = |interests: &mut Interests, stream, read: &[DependencyTopic], built| {
+        let note = |interests: &mut Interests, stream, read: &[ConfigDependencyKey], built| {
             interests.note(&mesh, (stream, &state), read.iter().cloned().collect(), built) != Stale::Nothing
         };
-        assert!(!note(&mut interests, 1, &[workload("a"), DependencyTopic::Everything], 4));
-        assert!(!note(&mut interests, 2, &[workload("b"), DependencyTopic::Everything], 4));
+        assert!(!note(&mut interests, 1, &[workload("a"), ConfigDependencyKey::Everything], 4));
+        assert!(!note(&mut interests, 2, &[workload("b"), ConfigDependencyKey::Everything], 4));
         assert_eq!(numbers(interests.publish(5, &changes(&[workload("a")]))), [1]);
-        assert_eq!(numbers(interests.publish(6, &changes(&[DependencyTopic::Everything]))), [1, 2]);
+        assert_eq!(numbers(interests.publish(6, &changes(&[ConfigDependencyKey::Everything]))), [1, 2]);
         assert!(interests.publish(7, &changes(&[workload("c")])).is_empty());
         // The stream's configuration is built from snapshot 6, and now depends on a different topic.
         assert!(!note(&mut interests, 1, &[workload("b")], 6));
@@ -176,7 +182,10 @@ mod tests {
     #[test]
     fn endpoint_change_alone_marks_only_endpoints_as_stale() {
         let (mesh, mut interests, state) = (Arc::from("default"), Interests::default(), Arc::default());
-        let (called, other) = (DependencyTopic::Destination("a".into()), DependencyTopic::Destination("b".into()));
+        let (called, other) = (
+            ConfigDependencyKey::Destination("a".into()),
+            ConfigDependencyKey::Destination("b".into()),
+        );
         let read = BTreeSet::from([called.clone(), workload("a")]);
         interests.note(&mesh, (1, &state), read.clone(), 1);
         let endpoints = Stale::Endpoints { world: 2 };

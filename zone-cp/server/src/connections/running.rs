@@ -9,7 +9,7 @@ use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_runtime::lease::within;
 use ursa_state::GlobalRevision;
 use ursa_zone_world::proxy::ProxyId;
-use ursa_zone_xds::{machine::PendingReason, snapshot::XdsType};
+use ursa_zone_xds::{machine::ConfigPendingReason, snapshot::XdsType};
 
 use super::{ProxyRegistry, Stale, StreamRegistration};
 
@@ -22,7 +22,7 @@ pub(crate) struct Lag {
     /// The last revision that the proxy ran completely. `None` if it has run none since it connected.
     pub(crate) runs: Option<Position>,
     pub(crate) since: Instant,
-    pub(crate) pending: PendingReason,
+    pub(crate) pending: ConfigPendingReason,
     /// Envoy's reasons, if it refuses a part of its configuration.
     pub(crate) refusal: Option<Arc<str>>,
 }
@@ -33,37 +33,42 @@ impl Lag {
         Self {
             runs: None,
             since: Instant::now(),
-            pending: PendingReason::Snapshot,
+            pending: ConfigPendingReason::Snapshot,
             refusal: None,
         }
     }
 
     pub(crate) fn cause(&self) -> LagCause {
         match self.pending {
-            PendingReason::Refusal => LagCause::Refused,
-            PendingReason::Answer(_) => LagCause::NoAnswer,
-            PendingReason::Snapshot | PendingReason::Subscription(_) | PendingReason::Endpoints(_) | PendingReason::Routes(_) => {
-                LagCause::HeldBack
-            }
+            ConfigPendingReason::Refusal => LagCause::Refused,
+            ConfigPendingReason::Answer(_) => LagCause::NoAnswer,
+            ConfigPendingReason::Snapshot
+            | ConfigPendingReason::Subscription(_)
+            | ConfigPendingReason::Endpoints(_)
+            | ConfigPendingReason::Routes(_) => LagCause::HeldBack,
         }
     }
 
     /// Returns the cause as a sentence about the proxy.
     pub(crate) fn message(&self) -> String {
         match &self.pending {
-            PendingReason::Refusal => self
+            ConfigPendingReason::Refusal => self
                 .refusal
                 .as_deref()
                 .unwrap_or("its Envoy refused a part of its configuration")
                 .to_owned(),
-            PendingReason::Answer(kind) => format!("its Envoy has not answered the update of its {}", kind.plural()),
-            PendingReason::Snapshot => "its configuration has not been built yet".to_owned(),
-            PendingReason::Subscription(XdsType::Listener) => {
+            ConfigPendingReason::Answer(kind) => format!("its Envoy has not answered the update of its {}", kind.plural()),
+            ConfigPendingReason::Snapshot => "its configuration has not been built yet".to_owned(),
+            ConfigPendingReason::Subscription(XdsType::Listener) => {
                 "its listeners are held back: its Envoy has not asked for them, because its clusters have not started".to_owned()
             }
-            PendingReason::Subscription(kind) => format!("its listeners are held back: its Envoy has not asked for its {}", kind.plural()),
-            PendingReason::Endpoints(name) => format!("its listeners are held back: its Envoy has not asked for the endpoints of {name}"),
-            PendingReason::Routes(name) => format!("a listener is held back: it needs the routes {name}, which do not exist"),
+            ConfigPendingReason::Subscription(kind) => {
+                format!("its listeners are held back: its Envoy has not asked for its {}", kind.plural())
+            }
+            ConfigPendingReason::Endpoints(name) => {
+                format!("its listeners are held back: its Envoy has not asked for the endpoints of {name}")
+            }
+            ConfigPendingReason::Routes(name) => format!("a listener is held back: it needs the routes {name}, which do not exist"),
         }
     }
 
@@ -162,7 +167,10 @@ impl ProxyRegistry {
                 ..span
             };
             let is_decided = |running: &Running| {
-                running.is_built(span.through) && running.lag(span, asked).is_none_or(|lag| lag.pending == PendingReason::Refusal)
+                running.is_built(span.through)
+                    && running
+                        .lag(span, asked)
+                        .is_none_or(|lag| lag.pending == ConfigPendingReason::Refusal)
             };
             for connection in self.now().values() {
                 let mut reached = connection.state.reached.subscribe();
@@ -222,13 +230,13 @@ impl StreamRegistration {
 
 #[cfg(test)]
 mod tests {
-    use ursa_zone_world::proxy::NewStream;
+    use ursa_zone_world::proxy::NewProxyStream;
 
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(2);
 
-    fn lag(runs: u64, pending: PendingReason) -> Option<Lag> {
+    fn lag(runs: u64, pending: ConfigPendingReason) -> Option<Lag> {
         Some(Lag {
             runs: Some((runs, None)),
             pending,
@@ -239,7 +247,11 @@ mod tests {
     /// Connects proxies that run revision 5.
     fn zone<const N: usize>(names: [&str; N]) -> (ProxyRegistry, [StreamRegistration; N]) {
         let connections = ProxyRegistry::default();
-        let streams = names.map(|name| connections.register(ProxyId::new("default", name), NewStream::default()).unwrap());
+        let streams = names.map(|name| {
+            connections
+                .register(ProxyId::new("default", name), NewProxyStream::default())
+                .unwrap()
+        });
         streams.iter().for_each(|stream| build(stream, 5, 5, None));
         publish(&connections, 5, &[]);
         (connections, streams)
@@ -275,7 +287,7 @@ mod tests {
     async fn wait_counts_only_proxies_whose_configuration_changes() {
         let (connections, [changed, frozen, same, _other]) = zone(["changed", "frozen", "same", "other"]);
         publish(&connections, 6, &[&frozen]);
-        build(&frozen, 6, 6, lag(5, PendingReason::Answer(XdsType::Listener)));
+        build(&frozen, 6, 6, lag(5, ConfigPendingReason::Answer(XdsType::Listener)));
         assert_eq!(tally(&connections, only(7)).1.len(), 4, "it is not published yet");
         publish(&connections, 7, &[&changed, &frozen, &same]);
         assert_eq!(
@@ -283,8 +295,8 @@ mod tests {
             ["changed", "frozen", "same"],
             "they are not built yet"
         );
-        build(&changed, 7, 7, lag(6, PendingReason::Answer(XdsType::Route)));
-        build(&frozen, 7, 6, lag(5, PendingReason::Answer(XdsType::Listener)));
+        build(&changed, 7, 7, lag(6, ConfigPendingReason::Answer(XdsType::Route)));
+        build(&frozen, 7, 6, lag(5, ConfigPendingReason::Answer(XdsType::Listener)));
         build(&same, 7, 5, None);
         assert_eq!(tally(&connections, only(7)), (1, vec!["changed".to_owned()]));
         let began = Instant::now();
@@ -303,7 +315,7 @@ mod tests {
         publish(&connections, 6, &[&web]);
         build(&web, 6, 6, None);
         publish(&connections, 7, &[&web]);
-        build(&web, 7, 7, lag(6, PendingReason::Refusal));
+        build(&web, 7, 7, lag(6, ConfigPendingReason::Refusal));
         let began = Instant::now();
         connections.wait_until_run(only(7), began, LIMIT).await;
         assert_eq!((began.elapsed(), tally(&connections, only(7)).1.len()), (Duration::ZERO, 1));
@@ -317,7 +329,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn proxy_that_has_just_connected_lags_and_one_that_leaves_is_not_waited_for() {
         let (connections, []) = zone([]);
-        let new = connections.register(ProxyId::new("default", "new"), NewStream::default()).unwrap();
+        let new = connections
+            .register(ProxyId::new("default", "new"), NewProxyStream::default())
+            .unwrap();
         assert_eq!(tally(&connections, only(3)).1, ["new"]);
         let began = Instant::now();
         tokio::join!(connections.wait_until_run(only(5), began, LIMIT), async { drop(new) });

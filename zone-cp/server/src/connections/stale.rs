@@ -1,6 +1,6 @@
 //! How much of a proxy's configuration must be rebuilt.
 
-use ursa_zone_world::changes::DependencyTopic;
+use ursa_zone_world::changes::ConfigDependencyKey;
 
 /// The part of a proxy's configuration that must be rebuilt. A greater value includes the smaller ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,10 +20,10 @@ pub(crate) enum Stale {
 impl Stale {
     /// Returns the part of a configuration that must be rebuilt when `topic` changes. `world` is the number of the `ZoneSnapshot` with
     /// the change.
-    pub(super) fn by(topic: &DependencyTopic, world: u64) -> Self {
+    pub(super) fn by(topic: &ConfigDependencyKey, world: u64) -> Self {
         match topic {
             _ if topic.is_of_endpoints() => Self::Endpoints { world },
-            DependencyTopic::Called(_) | DependencyTopic::Pod(_) | DependencyTopic::AnyPod | DependencyTopic::PodRanges => {
+            ConfigDependencyKey::Called(_) | ConfigDependencyKey::Pod(_) | ConfigDependencyKey::AnyPod | ConfigDependencyKey::PodRanges => {
                 Self::Destinations
             }
             _ => Self::All,

@@ -2,13 +2,13 @@ use tokio::time::Instant;
 
 use super::*;
 
-fn from(port: u16, instance: Option<&str>) -> NewStream {
-    NewStream {
-        peer: ProxyProcess {
+fn from(port: u16, instance: Option<&str>) -> NewProxyStream {
+    NewProxyStream {
+        peer: SidecarProcessIdentity {
             address: Some(([127, 0, 0, 1], port).into()),
             instance: instance.map(Into::into),
         },
-        ..NewStream::default()
+        ..NewProxyStream::default()
     }
 }
 

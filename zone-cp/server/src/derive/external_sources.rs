@@ -17,7 +17,7 @@ use ursa_runtime::{
     lease::{Deadline, within},
 };
 use ursa_state::StoreView;
-use ursa_zone_world::external_sources::{ExternalData, ExternalSource};
+use ursa_zone_world::external_sources::{FileOrEnvContents, FileOrEnvSource};
 
 /// How often files are read again. Secrets need no polling, because they are in the store.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -30,12 +30,12 @@ const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Reads and polls the files and environment variables that MeshIdentities name.
 pub struct ExternalSourceReader {
-    known: Arc<ExternalData>,
+    known: Arc<FileOrEnvContents>,
     due: Deadline,
     /// The read in progress. It survives a cancelled [`ExternalSourceReader::changed`], so that a hanging file is opened only once.
-    running: Option<BoxFuture<'static, ExternalData>>,
+    running: Option<BoxFuture<'static, FileOrEnvContents>>,
     /// Changed content that a second read has not confirmed yet.
-    seen: Option<ExternalData>,
+    seen: Option<FileOrEnvContents>,
 }
 
 impl Default for ExternalSourceReader {
@@ -52,7 +52,7 @@ impl Default for ExternalSourceReader {
 impl ExternalSourceReader {
     /// Returns the contents of the files and environment variables that the MeshIdentities in `view` refer to. A new source is read
     /// immediately, so that a starting control plane does not treat its CA as missing.
-    pub async fn of(&mut self, view: &StoreView) -> Arc<ExternalData> {
+    pub async fn of(&mut self, view: &StoreView) -> Arc<FileOrEnvContents> {
         let wanted = places(view);
         if wanted.iter().eq(self.known.keys()) {
             return self.known.clone();
@@ -68,7 +68,7 @@ impl ExternalSourceReader {
             Err(_) => {
                 self.running = Some(reading);
                 let before = self.known.clone();
-                let kept = |place: &ExternalSource| before.get(place).cloned().unwrap_or_else(|| Err("reading it timed out".to_owned()));
+                let kept = |place: &FileOrEnvSource| before.get(place).cloned().unwrap_or_else(|| Err("reading it timed out".to_owned()));
                 self.known = Arc::new(wanted.into_iter().map(|place| (place.clone(), kept(&place))).collect());
             }
         }
@@ -107,22 +107,22 @@ impl ExternalSourceReader {
 }
 
 /// Returns the files and variables that identities name, sorted and without duplicates.
-fn places(view: &StoreView) -> Vec<ExternalSource> {
+fn places(view: &StoreView) -> Vec<FileOrEnvSource> {
     let cas = view
         .list(Kind::MeshIdentity)
         .filter_map(|identity| ProvidedCa::deserialize(&identity.spec["provider"]["bundled"]["ca"]).ok());
-    let mut places: Vec<ExternalSource> = cas
+    let mut places: Vec<FileOrEnvSource> = cas
         .flat_map(|ca| [ca.certificate, ca.private_key])
         .flatten()
-        .filter_map(|source| ExternalSource::of(&source))
+        .filter_map(|source| FileOrEnvSource::of(&source))
         .collect();
     places.sort();
     places.dedup();
     places
 }
 
-fn read(places: Vec<ExternalSource>) -> BoxFuture<'static, ExternalData> {
-    let one = |place: ExternalSource| async move {
+fn read(places: Vec<FileOrEnvSource>) -> BoxFuture<'static, FileOrEnvContents> {
+    let one = |place: FileOrEnvSource| async move {
         let asked = place.clone();
         let content = tokio::task::spawn_blocking(move || read_now(&asked)).await;
         (place, content.unwrap_or_else(|_| Err("reading it failed".to_owned())))
@@ -130,14 +130,14 @@ fn read(places: Vec<ExternalSource>) -> BoxFuture<'static, ExternalData> {
     Box::pin(async move { future::join_all(places.into_iter().map(one)).await.into_iter().collect() })
 }
 
-fn read_now(place: &ExternalSource) -> Result<Arc<[u8]>, String> {
+fn read_now(place: &FileOrEnvSource) -> Result<Arc<[u8]>, String> {
     let words = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => "it does not exist where this control plane runs".to_owned(),
         ErrorKind::PermissionDenied => "this control plane may not read it".to_owned(),
         _ => error.to_string(),
     };
     match place {
-        ExternalSource::File(path) => {
+        FileOrEnvSource::File(path) => {
             // Reading a pipe or a device could block for ever.
             if !std::fs::metadata(path).map_err(words)?.is_file() {
                 return Err("it is not a regular file".to_owned());
@@ -145,7 +145,7 @@ fn read_now(place: &ExternalSource) -> Result<Arc<[u8]>, String> {
             fs::read_bounded(Path::new(path), MAX_BYTES).map(Into::into).map_err(words)
         }
         // Read the variable directly. Its name comes from the MeshIdentity, so the configuration loader cannot know it.
-        ExternalSource::Variable(name) => std::env::var_os(name)
+        FileOrEnvSource::Variable(name) => std::env::var_os(name)
             .map(|value| value.into_encoded_bytes().into())
             .ok_or_else(|| "it is not set where this control plane runs".to_owned()),
     }
@@ -183,7 +183,7 @@ mod tests {
         let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("ca.key"));
         std::fs::write(&certificate, "one").unwrap();
         let view = view(&certificate, &key);
-        let text = |given: &Arc<ExternalData>, path: &Path| match &given[&ExternalSource::File(path.display().to_string())] {
+        let text = |given: &Arc<FileOrEnvContents>, path: &Path| match &given[&FileOrEnvSource::File(path.display().to_string())] {
             Ok(content) => String::from_utf8_lossy(content).into_owned(),
             Err(why) => why.clone(),
         };
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text(&reader.of(&view).await, &key), "two");
 
         // The file is read while it is being written, and again afterwards.
-        let at = |text: &str| ExternalData::from([(ExternalSource::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
+        let at = |text: &str| FileOrEnvContents::from([(FileOrEnvSource::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
         let (half, whole) = (at("thr"), at("three"));
         reader.known = Arc::new(at("two"));
         reader.running = Some(Box::pin(future::ready(half.clone())));

@@ -8,7 +8,7 @@ use std::{
 
 use time::OffsetDateTime;
 use ursa_model::Timestamp;
-use ursa_state::{StoreView, WriteOp, observed::ObservedChange};
+use ursa_state::{StoreView, WriteOp, observed::ObservedStateChange};
 use ursa_zone_world::{
     phase::ProxyPhase,
     proxy::ProxyId,
@@ -122,7 +122,7 @@ impl Pending {
     }
 
     /// Returns the updates and deletions of Workload resources, for the workloads that may have changed since the last call.
-    pub(crate) fn observations(&mut self, world: &ZoneSnapshot, connected: &ConnectedProxies) -> Vec<ObservedChange> {
+    pub(crate) fn observations(&mut self, world: &ZoneSnapshot, connected: &ConnectedProxies) -> Vec<ObservedStateChange> {
         let mut observations = Vec::new();
         for workload in std::mem::take(&mut self.workloads) {
             let (mesh, name) = &workload;

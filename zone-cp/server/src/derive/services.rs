@@ -17,7 +17,7 @@ use ursa_model::{
     },
     labels,
     name::is_dns1035_label,
-    proxy_faults::PortFault,
+    proxy_faults::InboundPortFault,
     service_labels,
 };
 use ursa_policy::ParsedResource;
@@ -318,7 +318,7 @@ fn status(
                 .networking
                 .inbound
                 .iter()
-                .all(|i| i.is_ignored() || i.is_ready() && PortFault::of(&d.resource, i.port).is_none())
+                .all(|i| i.is_ignored() || i.is_ready() && InboundPortFault::of(&d.resource, i.port).is_none())
         })
         .count();
     status.dataplane_proxies = ProxyCounts {

@@ -11,7 +11,7 @@ use ursa_model::{
     labels::{MANAGED_BY, WritingControlPlane, computed},
     name::is_dns1035_label,
 };
-use ursa_state::observed::ObservedChange;
+use ursa_state::observed::ObservedStateChange;
 use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 
 use crate::connections::ConnectedProxies;
@@ -34,18 +34,18 @@ pub fn count(world: &ZoneSnapshot, mesh: &Arc<str>, name: &str, connected: &Conn
     Some(proxies)
 }
 
-/// Returns the in-memory update (`ObservedChange`) that writes a Workload, or deletes it if `proxies` is `None`. Returns `None` if the
+/// Returns the in-memory update (`ObservedStateChange`) that writes a Workload, or deletes it if `proxies` is `None`. Returns `None` if the
 /// workload's name is invalid.
-pub fn seen(world: &ZoneSnapshot, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<ObservedChange> {
+pub fn seen(world: &ZoneSnapshot, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<ObservedStateChange> {
     let key = ResourceKey::new(Kind::Workload, mesh, name).ok()?;
     let Some(proxies) = proxies else {
-        return Some(ObservedChange::Delete(key));
+        return Some(ObservedStateChange::Delete(key));
     };
     let managed = Labels::from([(MANAGED_BY.to_owned(), GENERATOR.to_owned())]);
     let status = WorkloadStatus {
         dataplane_proxies: proxies,
     };
-    Some(ObservedChange::Put {
+    Some(ObservedStateChange::Put {
         labels: computed(
             WritingControlPlane::Zone(world.zone.as_str()),
             Kind::Workload,

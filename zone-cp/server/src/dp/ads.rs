@@ -15,12 +15,12 @@ use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::{
     lease, serve,
     stages::PropagationLog,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_state::events::{self, EventReason, EventRecorder, EventSubject};
 use ursa_zone_world::{
     phase::ProxyPhase,
-    proxy::{NewStream, ProxyId, ProxyProcess, SubmittedDataplaneSpec},
+    proxy::{NewProxyStream, ProxyId, SidecarProcessIdentity, SubmittedDataplaneSpec},
     world::ZoneSnapshot,
 };
 use ursa_zone_xds::{
@@ -37,7 +37,7 @@ use super::{
     insight::InsightRecorder,
     metadata,
 };
-use crate::{connections::ProxyRegistry, hold::RecoveryHold, metrics::XdsMetrics, traffic::TrafficCollector};
+use crate::{connections::ProxyRegistry, hold::RecoveryConfigFreeze, metrics::XdsMetrics, traffic::TrafficCollector};
 
 mod held;
 mod on_demand;
@@ -70,7 +70,7 @@ pub struct AdsServer {
     pub traffic: TrafficCollector,
     pub tasks: TaskGroup,
     pub require_token: bool,
-    pub hold: RecoveryHold,
+    pub hold: RecoveryConfigFreeze,
 }
 
 impl DeltaAds for AdsServer {
@@ -87,7 +87,7 @@ impl DeltaAds for AdsServer {
         let requests = request.into_inner();
         let (responses, outbound) = mpsc::channel(OUTBOUND);
         let server = self.clone();
-        self.tasks.spawn("ads-stream", OnExit::Ignore, move |cancel| async move {
+        self.tasks.spawn("ads-stream", TaskExitPolicy::Ignore, move |cancel| async move {
             if let Err(status) = server.answer(requests, &responses, token, address, cancel).await {
                 // Ignore a send error, which only means that the client has disconnected.
                 let _ = responses.send(Err(status)).await;
@@ -261,8 +261,8 @@ impl AdsServer {
         }
         let view = self.registrar.view();
         let stored = view.get(&key).map(Arc::as_ref);
-        let mut new = NewStream {
-            peer: ProxyProcess {
+        let mut new = NewProxyStream {
+            peer: SidecarProcessIdentity {
                 address,
                 instance: meta.instance.clone(),
             },
@@ -359,5 +359,5 @@ fn from(address: Option<SocketAddr>) -> String {
 struct Admitted {
     proxy: ProxyId,
     meta: metadata::NodeMetadata,
-    new: NewStream,
+    new: NewProxyStream,
 }

@@ -12,7 +12,7 @@ use ursa_policy::ParsedResource;
 use ursa_state::{ControlPlaneRole, ResourceCatalog, StoreView};
 use ursa_zone_world::{identity, proxy::ProxyId, world::MeshSnapshot};
 
-use super::token_uses::TokenUses;
+use super::token_uses::ProxyTokenUsage;
 
 /// Why a proxy is refused.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum ProxyAuthError {
 pub struct ProxyAuthenticator {
     views: watch::Receiver<StoreView>,
     verifiers: Arc<VerifierCache<DataplaneClaims>>,
-    pub uses: TokenUses,
+    pub uses: ProxyTokenUsage,
 }
 
 impl ProxyAuthenticator {
@@ -64,7 +64,7 @@ impl ProxyAuthenticator {
         Self {
             views,
             verifiers: Arc::default(),
-            uses: TokenUses::default(),
+            uses: ProxyTokenUsage::default(),
         }
     }
 

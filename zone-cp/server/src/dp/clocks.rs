@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use ursa_runtime::{
-    clock::{self, ClockError},
+    clock::{self, ClockSkew},
     serve::ConnectionInfo,
     throttle::LogThrottle,
 };
@@ -38,7 +38,7 @@ pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next
         .get(clock::HEADER)
         .and_then(|value| value.to_str().ok()?.parse().ok());
     let now = clock::now_ms();
-    let error = theirs.and_then(|theirs| ClockError::of_peer(theirs, now, now));
+    let error = theirs.and_then(|theirs| ClockSkew::of_peer(theirs, now, now));
     let machine = request.extensions().get::<ConnectionInfo>().map(|peer| peer.addr.ip());
     let response = next.run(request).await;
     if let (Some(error), Some(machine), true) = (error, machine, response.status().is_success())

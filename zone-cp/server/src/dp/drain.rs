@@ -47,7 +47,7 @@ use ursa_runtime::{
 use ursa_state::{GlobalRevision, StoreView};
 use ursa_zone_world::{
     phase::ProxyPhase,
-    proxy::{ProxyId, ProxyProcess},
+    proxy::{ProxyId, SidecarProcessIdentity},
 };
 
 use super::{
@@ -167,7 +167,7 @@ impl DrainHandler {
             .tokens
             .may_speak_for(&proxy, stored, request.dataplane_token.as_deref(), OffsetDateTime::now_utc())
             .map_err(|e| Refused(StatusCode::UNAUTHORIZED, ErrorChain(&e).to_string()))?;
-        let asking = ProxyProcess {
+        let asking = SidecarProcessIdentity {
             address,
             instance: request.instance.as_deref().map(Into::into),
         };
@@ -245,7 +245,7 @@ impl DrainHandler {
     }
 
     /// Rejects the request if a different sidecar process is connected under the proxy's name.
-    fn check_run(&self, proxy: &ProxyId, asking: &ProxyProcess) -> Result<(), Refused> {
+    fn check_run(&self, proxy: &ProxyId, asking: &SidecarProcessIdentity) -> Result<(), Refused> {
         match self.connections.now().get(proxy).filter(|c| !c.new.peer.is_same(asking)) {
             Some(connection) => {
                 let text = format!("{proxy} is connected from {}, and that is not {asking}", connection.new.peer);

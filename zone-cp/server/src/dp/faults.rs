@@ -25,7 +25,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::Dataplane,
     labels::MAX_LABELS,
-    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, LATENCY_UNMEASURED, PortFault},
+    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, InboundPortFault, LATENCY_UNMEASURED},
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
@@ -44,7 +44,7 @@ struct Report {
     /// Instance ID of the sidecar process.
     instance: String,
     /// The faults of the application, by the section name of the inbound.
-    inbounds: BTreeMap<String, PortFault>,
+    inbounds: BTreeMap<String, InboundPortFault>,
     handshakes: BTreeSet<u32>,
     /// Whether the machine lacks the Dataplane's address.
     address_lost: bool,
@@ -137,10 +137,10 @@ mod tests {
     fn report_replaces_the_previous_one_and_names_only_inbounds() {
         let spec = json!({"networking": {"address": "192.0.2.1", "inbound": [{"port": 80, "name": "web"}, {"port": 81}]}});
         let kept = [("team", "a"), DISCONNECTED].map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let before = kept.iter().cloned().chain([PortFault::NotListening.label(80)]).collect();
+        let before = kept.iter().cloned().chain([InboundPortFault::NotListening.label(80)]).collect();
         let stored = Resource::unstored(ResourceKey::new(Kind::Dataplane, "default", "web-1").unwrap(), before, spec);
         let report = json!({"inbounds": {"81": "not-accepting", "absent": "loopback-only"}, "handshakes": [80, 9]});
-        let new = [PortFault::NotAccepting.label(81), proxy_faults::handshakes_label(80)];
+        let new = [InboundPortFault::NotAccepting.label(81), proxy_faults::handshakes_label(80)];
         assert_eq!(
             labels(&stored, &serde_json::from_value(report).unwrap()),
             kept.iter().cloned().chain(new).collect()

@@ -18,7 +18,7 @@ use ursa_model::{
     labels::{ENV, K8S_NAMESPACE, WritingControlPlane, computed},
 };
 use ursa_runtime::heartbeat;
-use ursa_state::{ObservedTier, StoreView, observed::ObservedChange};
+use ursa_state::{ObservedStateStore, StoreView, observed::ObservedStateChange};
 use ursa_zone_world::proxy::{IssuedSvid, ProxyId};
 use ursa_zone_xds::snapshot::XdsType;
 
@@ -78,7 +78,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct InsightRecorder {
     inner: Arc<Mutex<Inner>>,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     zone: ZoneName,
     instance: Arc<str>,
     /// The store's views, from which an insight copies the display name and labels of its Dataplane.
@@ -94,7 +94,7 @@ pub enum XdsStreamEvent {
 }
 
 impl InsightRecorder {
-    pub fn new(zone: ZoneName, instance: &str, observed: ObservedTier, views: watch::Receiver<StoreView>) -> Self {
+    pub fn new(zone: ZoneName, instance: &str, observed: ObservedStateStore, views: watch::Receiver<StoreView>) -> Self {
         Self {
             inner: Arc::default(),
             observed,
@@ -218,7 +218,7 @@ impl InsightRecorder {
         !inner.waiting.is_empty()
     }
 
-    fn observation(&self, entry: &mut Entry, proxy: &ProxyId) -> Option<ObservedChange> {
+    fn observation(&self, entry: &mut Entry, proxy: &ProxyId) -> Option<ObservedStateChange> {
         entry.dirty = false;
         if let Some(open) = entry.insight.subscriptions.last_mut() {
             let stats = |c: Counts| XdsStats {
@@ -262,7 +262,7 @@ impl InsightRecorder {
             insight: &entry.insight,
             metadata: entry.metadata.as_deref(),
         };
-        Some(ObservedChange::Put {
+        Some(ObservedStateChange::Put {
             key,
             labels,
             spec: CompactJson::of(&spec).ok()?,
@@ -283,7 +283,7 @@ impl InsightRecorder {
             let stays = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).is_ok_and(|key| view.get(&key).is_some());
             if !stays {
                 entries.remove(proxy);
-                gone.extend(ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).map(ObservedChange::Delete));
+                gone.extend(ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).map(ObservedStateChange::Delete));
             }
             stays
         });
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn counters_are_flushed_in_batches_and_rejections_at_once() {
-        let (observed, view) = (ObservedTier::default(), StoreState::default().view().clone());
+        let (observed, view) = (ObservedStateStore::default(), StoreState::default().view().clone());
         let insights = InsightRecorder::new("east".parse().unwrap(), "test", observed.clone(), watch::channel(view.clone()).1);
         let proxies: Vec<ProxyId> = (0..=TOGETHER).map(|n| ProxyId::new("default", &format!("web-{n}"))).collect();
         for proxy in &proxies {

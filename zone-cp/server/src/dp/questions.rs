@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use ursa_model::{Kind, ResourceKey};
-use ursa_questions::question::{EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT, QueryError};
+use ursa_questions::question::{DiagnosticQueryError, EnvoyRequest, MAX_REPLY_BYTES, PROXY_TIMEOUT};
 use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_zone_world::proxy::ProxyId;
 
@@ -129,7 +129,7 @@ impl AdminRequestBroker {
     ///
     /// # Errors
     /// Fails if the sidecar does not answer in time, or Envoy refuses the request.
-    pub async fn ask(&self, proxy: &ProxyId, request: EnvoyRequest) -> Result<Bytes, QueryError> {
+    pub async fn ask(&self, proxy: &ProxyId, request: EnvoyRequest) -> Result<Bytes, DiagnosticQueryError> {
         let (answer, said) = oneshot::channel();
         let id = rand::random();
         {
@@ -140,11 +140,11 @@ impl AdminRequestBroker {
         let _open = RequestGuard { desk: self, proxy, id };
         match within(PROXY_TIMEOUT, said).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(body),
-            Ok(Ok((status, why))) => Err(QueryError::unanswered(format_args!(
+            Ok(Ok((status, why))) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "the proxy's Envoy did not answer ({status}): {}",
                 String::from_utf8_lossy(&why).trim()
             ))),
-            Ok(Err(_)) | Err(_) => Err(QueryError::unanswered(format_args!(
+            Ok(Err(_)) | Err(_) => Err(DiagnosticQueryError::unanswered(format_args!(
                 "the proxy's sidecar process did not answer within {PROXY_TIMEOUT:?}: it is overloaded, has just lost its connection, \
                  or is of an earlier version"
             ))),

@@ -18,7 +18,7 @@ use ursa_model::{
 };
 use ursa_policy::resolve_outbound;
 use ursa_runtime::document;
-use ursa_state::{Changeset, OpError, PutOp, RequestId, StoreView, WriteOp, WritePrecondition};
+use ursa_state::{Changeset, PutOp, RequestId, StoreView, WriteOp, WriteOpError, WritePrecondition};
 use ursa_zone_world::{
     phase::{self, BY_PROXY, LIFECYCLE, ProxyPhase},
     proxy::ProxyId,
@@ -110,7 +110,7 @@ pub enum RegistrationError {
     #[error("the resource has type {0:?}, not Dataplane")]
     Type(String),
     #[error(transparent)]
-    Key(#[from] ursa_model::resource::InvalidKey),
+    Key(#[from] ursa_model::resource::InvalidResourceKey),
     #[error("the Dataplane is not valid: {0}")]
     Invalid(ursa_model::FieldViolations),
 }
@@ -286,9 +286,9 @@ impl DataplaneRegistrar {
         };
         match self.store_atomic(vec![WriteOp::Put(put)]).await? {
             Ok(_) => Ok(()),
-            Err(why @ (OpError::Exists(_) | OpError::Missing(_) | OpError::Conflict { .. })) => Err(Status::aborted(format!(
-                "the Dataplane was changed at the same time, connect again: {why}"
-            ))),
+            Err(why @ (WriteOpError::Exists(_) | WriteOpError::Missing(_) | WriteOpError::Conflict { .. })) => Err(Status::aborted(
+                format!("the Dataplane was changed at the same time, connect again: {why}"),
+            )),
             Err(why) => Err(Status::failed_precondition(format!("the Dataplane cannot be stored: {why}"))),
         }
     }
@@ -338,7 +338,7 @@ impl DataplaneRegistrar {
         }
     }
 
-    pub(super) async fn store_atomic(&self, ops: Vec<WriteOp>) -> Result<Result<u64, OpError>, Status> {
+    pub(super) async fn store_atomic(&self, ops: Vec<WriteOp>) -> Result<Result<u64, WriteOpError>, Status> {
         let set = Changeset::atomic(RequestId(rand::random()), Timestamp::now(), ops);
         let applied = self.store.propose(set).await.map_err(Status::unavailable)?;
         Ok(match applied.rejected {

@@ -11,7 +11,7 @@ use ursa_model::{Kind, ResourceKey};
 use ursa_runtime::{
     error::ErrorChain,
     lease,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_zone_world::proxy::ProxyId;
 
@@ -33,7 +33,7 @@ where
 {
     let (sender, answers) = mpsc::channel(1);
     let serving = Box::pin(serve(sender.clone()));
-    tasks.spawn(name, OnExit::Ignore, move |cancel| async move {
+    tasks.spawn(name, TaskExitPolicy::Ignore, move |cancel| async move {
         let ended = cancel.run_until_cancelled(serving).await;
         if let Err(status) = ended.unwrap_or_else(|| Err(stopping())) {
             // Ignore a send error, which only means that the client has disconnected.

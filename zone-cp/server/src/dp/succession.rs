@@ -5,7 +5,7 @@
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     kind::{dataplane::Dataplane, mesh_multi_zone_service::MeshMultiZoneService},
-    proxy_faults::PortFault,
+    proxy_faults::InboundPortFault,
 };
 use ursa_state::StoreView;
 use ursa_zone_world::{phase::ProxyPhase, proxy::ProxyId, world::MeshSnapshot};
@@ -84,7 +84,10 @@ fn has_stopped(dataplane: &Resource) -> bool {
         .spec::<Dataplane>()
         .map(|spec| spec.networking.inbound)
         .unwrap_or_default();
-    !inbounds.is_empty() && inbounds.iter().all(|inbound| PortFault::of(dataplane, inbound.port).is_some())
+    !inbounds.is_empty()
+        && inbounds
+            .iter()
+            .all(|inbound| InboundPortFault::of(dataplane, inbound.port).is_some())
 }
 
 /// Like [`Dataplane::is_zone_proxy`], but quick for the many Dataplanes that are not zone proxies.

@@ -14,7 +14,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 /// The tokens of the connected proxies. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct TokenUses {
+pub struct ProxyTokenUsage {
     by_proxy: Arc<Mutex<BTreeMap<ProxyId, Use>>>,
     revocations: Arc<watch::Sender<()>>,
 }
@@ -36,7 +36,7 @@ fn ending(token: &str) -> Option<[u8; 16]> {
     token.as_bytes().last_chunk().copied()
 }
 
-impl TokenUses {
+impl ProxyTokenUsage {
     /// Records the verified token with which a proxy has opened its stream.
     pub(super) fn opened(&self, proxy: &ProxyId, stream: u64, token: Option<&str>) {
         if let Some(newest) = token.map(without_scheme).and_then(describe) {

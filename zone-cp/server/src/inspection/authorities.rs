@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use ursa_model::{Timestamp, kind::mesh_identity::MeshIdentity};
 use ursa_pki::CertificateAuthority;
 use ursa_policy::ParsedResource;
-use ursa_questions::survey::{self, IdentityAuthority, ProxySample, ZoneAuthorities};
+use ursa_questions::survey::{self, IdentityCaStatus, ProxySample, ZoneCaStatus};
 use ursa_state::StoreView;
 use ursa_zone_world::{
     authority::CaState,
@@ -25,12 +25,12 @@ use crate::{
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers [`ursa_questions::question::DiagnosticQuery::Authorities`]. `view` must be at least as new as `world`.
-pub(super) async fn answer(world: &ZoneSnapshot, view: &StoreView, connections: &ProxyRegistry, mesh: &str) -> ZoneAuthorities {
+pub(super) async fn answer(world: &ZoneSnapshot, view: &StoreView, connections: &ProxyRegistry, mesh: &str) -> ZoneCaStatus {
     let zone = world.zone.to_string();
     let Some(of_mesh) = world.mesh(mesh) else {
-        return ZoneAuthorities {
+        return ZoneCaStatus {
             zone,
-            ..ZoneAuthorities::default()
+            ..ZoneCaStatus::default()
         };
     };
     // Read all facts from the same revision.
@@ -42,7 +42,7 @@ pub(super) async fn answer(world: &ZoneSnapshot, view: &StoreView, connections: 
     let in_mesh = |proxy: &&ProxyId| &*proxy.mesh == mesh;
     let refusing = applied.refused.iter().map(|(proxy, _)| proxy).filter(in_mesh);
     let roots = of_mesh.trusted.bundles.values().flat_map(|bundle| bundle.certificates());
-    ZoneAuthorities {
+    ZoneCaStatus {
         zone,
         identities: of_mesh
             .identities
@@ -55,14 +55,14 @@ pub(super) async fn answer(world: &ZoneSnapshot, view: &StoreView, connections: 
     }
 }
 
-fn of_identity(world: &ZoneSnapshot, mesh: &MeshSnapshot, identity: &ParsedResource<MeshIdentity>, view: &StoreView) -> IdentityAuthority {
+fn of_identity(world: &ZoneSnapshot, mesh: &MeshSnapshot, identity: &ParsedResource<MeshIdentity>, view: &StoreView) -> IdentityCaStatus {
     let secrets = Secrets::of(identity, view);
-    let mut facts = IdentityAuthority {
+    let mut facts = IdentityCaStatus {
         identity: identity.resource.display_name().to_owned(),
         is_local: is_local(&identity.resource),
         next: secrets.next().map(|next| shown(&next.ca, Some(next.rotation))),
         has_old_roots: secrets.has_old_roots(),
-        ..IdentityAuthority::default()
+        ..IdentityCaStatus::default()
     };
     let ca = match mesh.authority(identity) {
         CaState::Ready(ca) | CaState::Untrusted(ca) => ca,

@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use ursa_model::envoy;
-use ursa_policy::ShadowPolicies;
-use ursa_questions::question::{DiagnosticQuery, MAX_REPLY_BYTES, QueryError};
+use ursa_policy::ShadowPolicyMode;
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, MAX_REPLY_BYTES};
 use ursa_zone_world::{proxy::ProxyId, world::ZoneSnapshot};
 use ursa_zone_xds::{
     ProxyConfigGenerator,
@@ -24,26 +24,26 @@ pub(super) fn answer(
     world: &ZoneSnapshot,
     proxy: &ProxyId,
     question: &DiagnosticQuery,
-) -> Result<Bytes, QueryError> {
+) -> Result<Bytes, DiagnosticQueryError> {
     let DiagnosticQuery::Config { shadow, diff } = *question else {
-        return Err(QueryError::unanswered("this request must be answered by Envoy"));
+        return Err(DiagnosticQueryError::unanswered("this request must be answered by Envoy"));
     };
     let wanted = if shadow {
-        ShadowPolicies::Included
+        ShadowPolicyMode::Included
     } else {
-        ShadowPolicies::Ignored
+        ShadowPolicyMode::Ignored
     };
     let xds = config(generator, world, proxy, wanted)?;
     let mut answer = Map::new();
     if diff {
-        let now = config(generator, world, proxy, ShadowPolicies::Ignored)?;
+        let now = config(generator, world, proxy, ShadowPolicyMode::Ignored)?;
         answer.insert("diff".into(), json!(json_patch::diff(&now, &xds)));
     }
     answer.insert("xds".into(), xds);
-    let bytes = serde_json::to_vec(&answer).map_err(QueryError::unanswered)?;
+    let bytes = serde_json::to_vec(&answer).map_err(DiagnosticQueryError::unanswered)?;
     match bytes.len() <= MAX_REPLY_BYTES {
         true => Ok(bytes.into()),
-        false => Err(QueryError::unanswered(format_args!(
+        false => Err(DiagnosticQueryError::unanswered(format_args!(
             "the configuration has {} bytes, more than {MAX_REPLY_BYTES}",
             bytes.len()
         ))),
@@ -54,11 +54,12 @@ fn config(
     generator: &dyn ProxyConfigGenerator,
     world: &ZoneSnapshot,
     proxy: &ProxyId,
-    shadow: ShadowPolicies,
-) -> Result<Value, QueryError> {
+    shadow: ShadowPolicyMode,
+) -> Result<Value, DiagnosticQueryError> {
     let snapshot = generator.preview(world, proxy, shadow);
-    let snapshot = snapshot.ok_or_else(|| QueryError::unanswered(format_args!("the control plane does not know proxy {proxy} yet")))?;
-    shown(&snapshot).map_err(|why| QueryError::unanswered(format_args!("the configuration cannot be shown: {why}")))
+    let snapshot =
+        snapshot.ok_or_else(|| DiagnosticQueryError::unanswered(format_args!("the control plane does not know proxy {proxy} yet")))?;
+    shown(&snapshot).map_err(|why| DiagnosticQueryError::unanswered(format_args!("the configuration cannot be shown: {why}")))
 }
 
 fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {

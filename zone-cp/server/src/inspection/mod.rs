@@ -14,7 +14,9 @@ use ursa_model::{
     on_demand::{LoadedService, LoadedServices},
 };
 use ursa_questions::{
-    question::{self, DiagnosticQuery, MAX_QUESTIONS, QueryError, QueryHandler, QueryReply, ReplyFuture},
+    question::{
+        self, DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReply, DiagnosticReplyFuture, MAX_QUESTIONS,
+    },
     upgrade::ZoneUpgrade,
 };
 use ursa_state::StoreView;
@@ -90,7 +92,7 @@ impl ProxyInspector {
         Self { restarts, ..self }
     }
 
-    async fn answer(&self, proxy: &ProxyId, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
+    async fn answer(&self, proxy: &ProxyId, question: DiagnosticQuery) -> Result<Bytes, DiagnosticQueryError> {
         if let DiagnosticQuery::Destinations(asked) = &question {
             return self.destinations(proxy)?.reply_to(asked);
         }
@@ -99,7 +101,7 @@ impl ProxyInspector {
             let built = tokio::task::spawn_blocking(move || config::answer(generator.as_ref(), &world, &proxy, &question)).await;
             return built.unwrap_or_else(|failed| {
                 error!(error = %failed, "the configuration of a proxy could not be shown");
-                Err(QueryError::unanswered(
+                Err(DiagnosticQueryError::unanswered(
                     "the configuration could not be built: the log of the zone control plane says why",
                 ))
             });
@@ -119,18 +121,18 @@ impl ProxyInspector {
         }
     }
 
-    fn connection(&self, proxy: &ProxyId) -> Result<ProxyConnection, QueryError> {
+    fn connection(&self, proxy: &ProxyId) -> Result<ProxyConnection, DiagnosticQueryError> {
         self.connections.now().get(proxy).cloned().ok_or_else(|| {
-            QueryError::unanswered(format_args!(
+            DiagnosticQueryError::unanswered(format_args!(
                 "proxy {proxy} is offline: its Envoy is not connected to the control plane of its zone"
             ))
         })
     }
 
     /// The answer to [`DiagnosticQuery::Destinations`].
-    fn destinations(&self, proxy: &ProxyId) -> Result<LoadedServices, QueryError> {
+    fn destinations(&self, proxy: &ProxyId) -> Result<LoadedServices, DiagnosticQueryError> {
         let served = self.connection(proxy)?.served();
-        let served = served.ok_or_else(|| QueryError::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
+        let served = served.ok_or_else(|| DiagnosticQueryError::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
         let services = served.chosen.iter().flat_map(|chosen| &chosen.services);
         let items = services.map(|(kri, service)| LoadedService {
             kri: kri.to_string(),
@@ -143,7 +145,7 @@ impl ProxyInspector {
     }
 
     /// The answer to a question about all proxies, as JSON.
-    async fn answer_for_zone(&self, world: Arc<ZoneSnapshot>, question: DiagnosticQuery) -> Result<Bytes, QueryError> {
+    async fn answer_for_zone(&self, world: Arc<ZoneSnapshot>, question: DiagnosticQuery) -> Result<Bytes, DiagnosticQueryError> {
         let view = self.views.borrow().clone();
         match question {
             DiagnosticQuery::Authorities(asked) => authorities::answer(&world, &view, &self.connections, &asked.mesh)
@@ -160,14 +162,16 @@ impl ProxyInspector {
                 let wanted = (!units.is_empty()).then(|| units.get(&zone).map(Vec::as_slice).unwrap_or_default());
                 let units = Box::pin(upgrade::answer(self, &asked.mesh, asked.order, wanted))
                     .await
-                    .map_err(QueryError::Unanswered)?;
+                    .map_err(DiagnosticQueryError::Unanswered)?;
                 ZoneUpgrade { zone, units }.reply_to(&asked)
             }
-            DiagnosticQuery::Tap(_) if !self.traffic.is_enabled() => Err(QueryError::unanswered("its setting traffic.enabled is false")),
+            DiagnosticQuery::Tap(_) if !self.traffic.is_enabled() => {
+                Err(DiagnosticQueryError::unanswered("its setting traffic.enabled is false"))
+            }
             DiagnosticQuery::Tap(request) => {
                 let mesh = world
                     .mesh(&request.mesh)
-                    .ok_or_else(|| QueryError::unanswered("it does not have the mesh"))?;
+                    .ok_or_else(|| DiagnosticQueryError::unanswered("it does not have the mesh"))?;
                 let place = self.waiters.try_acquire();
                 let patience = Duration::from_millis(if place.is_ok() { 1500 } else { 250 });
                 let calls = Box::pin(tap::answer(self, mesh, (*request).clone(), patience)).await;
@@ -175,21 +179,21 @@ impl ProxyInspector {
             }
             DiagnosticQuery::Plan(mut asked) => {
                 let (place, generator) = (
-                    self.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?,
+                    self.places.clone().try_acquire_owned().map_err(|_| DiagnosticQueryError::Busy)?,
                     self.generator.clone(),
                 );
                 let plan = tokio::task::spawn_blocking(move || {
                     let _place = place;
                     plan::answer(generator.as_ref(), &world, &view, std::mem::take(&mut asked.changes))?.reply_to(&asked)
                 });
-                plan.await.map_err(QueryError::unanswered)?
+                plan.await.map_err(DiagnosticQueryError::unanswered)?
             }
-            _ => Err(QueryError::unanswered("the question is about one proxy")),
+            _ => Err(DiagnosticQueryError::unanswered("the question is about one proxy")),
         }
     }
 
     /// Returns the admin listener of a proxy that does not forward admin requests itself.
-    fn admin_listener(&self, proxy: &ProxyId, connection: &ProxyConnection) -> Result<Arc<AdminListener>, QueryError> {
+    fn admin_listener(&self, proxy: &ProxyId, connection: &ProxyConnection) -> Result<Arc<AdminListener>, DiagnosticQueryError> {
         let world = self.worlds.borrow().clone();
         let mesh = world.mesh(&proxy.mesh);
         let socket = mesh.and_then(|mesh| {
@@ -198,7 +202,7 @@ impl ProxyInspector {
             mesh.socket(&networking.address, port)
         });
         let Some(socket) = socket else {
-            return Err(QueryError::unanswered(format_args!(
+            return Err(DiagnosticQueryError::unanswered(format_args!(
                 "the address of proxy {proxy} is not known yet"
             )));
         };
@@ -214,17 +218,17 @@ impl ProxyInspector {
         });
         made.map_err(|why| {
             error!(%proxy, why, "cannot issue a certificate for an Envoy's admin listener");
-            QueryError::unanswered("the proxy's Envoy cannot be reached: the log of the zone control plane says why")
+            DiagnosticQueryError::unanswered("the proxy's Envoy cannot be reached: the log of the zone control plane says why")
         })
     }
 }
 
-impl QueryHandler for ProxyInspector {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for ProxyInspector {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture {
         let this = self.clone();
         let proxy = ProxyId::new(dataplane.mesh(), dataplane.name());
         Box::pin(async move {
-            let _place = this.places.clone().try_acquire_owned().map_err(|_| QueryError::Busy)?;
+            let _place = this.places.clone().try_acquire_owned().map_err(|_| DiagnosticQueryError::Busy)?;
             this.answer(&proxy, question).await
         })
     }
@@ -234,7 +238,7 @@ impl QueryHandler for ProxyInspector {
         Box::pin(async move { vec![(world.zone.to_string(), this.answer_for_zone(world, question).await)] })
     }
 
-    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
+    fn traffic(&self, query: TrafficQuery) -> question::ZoneTrafficFuture {
         // Clone the snapshot first. Holding the channel's borrow in the expression below would block the publishing of the next snapshot.
         let world = self.worlds.borrow().clone();
         let (traffic, connected) = (self.traffic.clone(), self.connections.now());

@@ -1,4 +1,4 @@
-//! Computes how planned changes would alter each proxy's configuration, and returns a [`ZonePlan`].
+//! Computes how planned changes would alter each proxy's configuration, and returns a [`ZoneChangePlan`].
 //! Nothing is stored or served.
 //!
 //! Listeners, filters, routes and clusters are compared. Endpoints and certificates are not, because they
@@ -19,8 +19,8 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use ursa_model::{Resource, labels::DISPLAY_NAME, share::RolloutShare};
 use ursa_questions::{
-    question::{PlannedResource, QueryError},
-    survey::{FieldDifference, ProxyGroup, ResourceDifference, ZonePlan},
+    question::{DiagnosticQueryError, PlannedResource},
+    survey::{FieldDifference, ProxyGroup, ResourceDifference, ZoneChangePlan},
 };
 use ursa_runtime::lease::Deadline;
 use ursa_state::{PutOp, StoreView, WriteOp, WritePrecondition};
@@ -34,10 +34,10 @@ mod closes;
 
 /// Time limit for computing how planned changes affect this zone's proxies. The global control plane waits 11 s for the result.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Maximum length of each list in a `ZonePlan`: the proxy groups, the proxies and changed resources of one group, and the changed fields of
+/// Maximum length of each list in a `ZoneChangePlan`: the proxy groups, the proxies and changed resources of one group, and the changed fields of
 /// one resource.
 const SHOWN: usize = 20;
-/// Maximum length of a field's value in a `ZonePlan`, in characters.
+/// Maximum length of a field's value in a `ZoneChangePlan`, in characters.
 const VALUE: usize = 300;
 
 type Hash = [u8; 32];
@@ -51,27 +51,27 @@ pub(super) fn answer(
     world: &ZoneSnapshot,
     view: &StoreView,
     changes: Vec<PlannedResource>,
-) -> Result<ZonePlan, QueryError> {
+) -> Result<ZoneChangePlan, DiagnosticQueryError> {
     let deadline = Deadline::after(TIME_LIMIT);
     let (planned, _) = view
         .preview(changes.into_iter().map(op).collect())
-        .map_err(|(_, why)| QueryError::unanswered(why))?;
+        .map_err(|(_, why)| DiagnosticQueryError::unanswered(why))?;
     let next = |world: &ZoneSnapshot, view| world.next(view, world.inputs.clone(), world.svids.clone(), &mut Vec::new());
     let before = next(world, view);
     let after = next(&before, &planned);
     let generators = [generator.scratch(), generator.scratch()];
-    let mut plan = ZonePlan {
+    let mut plan = ZoneChangePlan {
         zone: world.zone.to_string(),
         proxies: before.meshes.values().map(|mesh| mesh.dataplanes.values().count()).sum(),
         closes_streams: true,
-        ..ZonePlan::default()
+        ..ZoneChangePlan::default()
     };
     let mut comparer = Comparer::default();
     let mut groups: BTreeMap<Hash, (ProxyGroup, BTreeSet<String>)> = BTreeMap::new();
     for mesh in after.changes.keys() {
         for class in classes(&before, &after, mesh) {
             if deadline.has_passed() {
-                return Err(QueryError::unanswered(format_args!(
+                return Err(DiagnosticQueryError::unanswered(format_args!(
                     "its proxies were not all compared within {TIME_LIMIT:?}"
                 )));
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::Deserialize;
 use tracing::error;
-use ursa_questions::question::QueryError;
+use ursa_questions::question::DiagnosticQueryError;
 
 /// The placeholder that Kuma and Envoy use.
 const REDACTED: &str = "[redacted]";
@@ -61,8 +61,9 @@ struct Header {
 ///
 /// # Errors
 /// Fails if it is not certain that the token was removed.
-pub(super) fn tokens(dump: Bytes) -> Result<Bytes, QueryError> {
-    let refuse = || QueryError::unanswered("the proxy's Envoy answered with something that may hold its token, so it is not shown");
+pub(super) fn tokens(dump: Bytes) -> Result<Bytes, DiagnosticQueryError> {
+    let refuse =
+        || DiagnosticQueryError::unanswered("the proxy's Envoy answered with something that may hold its token, so it is not shown");
     let parsed: Dump = serde_json::from_slice(&dump).map_err(|why| {
         // Do not log the error's text, which may quote a secret.
         error!(line = why.line(), column = why.column(), "an Envoy's configuration cannot be read");

@@ -6,7 +6,7 @@ use futures::{FutureExt, StreamExt};
 use ursa_model::Kind;
 use ursa_questions::{
     question::EnvoyRequest,
-    upgrade::{UpgradeOrder, UpgradeState, is_machine, unit_of},
+    upgrade::{ProxyUpgradeCommand, UpgradeState, is_machine, unit_of},
 };
 use ursa_runtime::lease::{Deadline, within};
 use ursa_zone_world::proxy::ProxyId;
@@ -26,13 +26,13 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) async fn answer(
     zone: &ProxyInspector,
     mesh: &str,
-    order: UpgradeOrder,
+    order: ProxyUpgradeCommand,
     wanted: Option<&[String]>,
 ) -> Result<BTreeMap<String, UpgradeState>, String> {
     let (order, timeout) = if wanted.is_some() {
         (order, ORDER_TIMEOUT)
     } else {
-        (UpgradeOrder::Look, SURVEY_TIMEOUT)
+        (ProxyUpgradeCommand::Look, SURVEY_TIMEOUT)
     };
     let deadline = Deadline::after(timeout);
     let mut asked = Vec::new();
@@ -77,7 +77,12 @@ fn machines(zone: &ProxyInspector, mesh: &str, wanted: Option<&[String]>) -> BTr
     machines
 }
 
-async fn state_of(zone: &ProxyInspector, sidecar: Result<ProxyId, &'static str>, order: UpgradeOrder, deadline: Deadline) -> UpgradeState {
+async fn state_of(
+    zone: &ProxyInspector,
+    sidecar: Result<ProxyId, &'static str>,
+    order: ProxyUpgradeCommand,
+    deadline: Deadline,
+) -> UpgradeState {
     let state = match sidecar {
         Ok(proxy) => within(deadline.remaining(), ask(zone, &proxy, order)).await.ok(),
         Err(why) => Some(UpgradeState::Blocked(why.to_owned())),
@@ -85,7 +90,7 @@ async fn state_of(zone: &ProxyInspector, sidecar: Result<ProxyId, &'static str>,
     state.unwrap_or_else(|| UpgradeState::Blocked("its sidecar does not answer".to_owned()))
 }
 
-async fn ask(zone: &ProxyInspector, proxy: &ProxyId, order: UpgradeOrder) -> UpgradeState {
+async fn ask(zone: &ProxyInspector, proxy: &ProxyId, order: ProxyUpgradeCommand) -> UpgradeState {
     let request = EnvoyRequest {
         method: "POST".to_owned(),
         path: format!("{ROUTE}?{order}"),
@@ -98,7 +103,7 @@ async fn ask(zone: &ProxyInspector, proxy: &ProxyId, order: UpgradeOrder) -> Upg
         Err(why) => return UpgradeState::Blocked(why.to_string()),
     };
     match (serde_json::from_slice(&answer), order) {
-        (Ok(UpgradeState::Unstaged(version)), UpgradeOrder::Look) if version == env!("CARGO_PKG_VERSION") => UpgradeState::Done,
+        (Ok(UpgradeState::Unstaged(version)), ProxyUpgradeCommand::Look) if version == env!("CARGO_PKG_VERSION") => UpgradeState::Done,
         (Ok(UpgradeState::Unstaged(version)), _) => {
             UpgradeState::Blocked(format!("it runs {version}, and has no staged bundle: run `ursactl vm stage` there"))
         }

@@ -12,7 +12,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_proto::peer::{QuotaAsk, QuotaGrant};
-use ursa_zone_xds::quotas::RateLimitTerms;
+use ursa_zone_xds::quotas::RateLimitParams;
 
 /// The amount reserved in advance covers `1 / AHEAD` seconds of requests.
 const AHEAD: u32 = 5;
@@ -106,7 +106,7 @@ fn part(of: u32, numerator: u64, denominator: u64) -> u32 {
 
 impl Allowance {
     /// Advances to the current window, and applies the policy's current limit and window length.
-    fn turn(&mut self, now: u64, terms: &RateLimitTerms) {
+    fn turn(&mut self, now: u64, terms: &RateLimitParams) {
         self.demand.turn(now);
         if self.window_ms != terms.window_ms {
             let (waiting, demand) = (self.waiting, std::mem::take(&mut self.demand));
@@ -186,7 +186,7 @@ impl QuotaAllowances {
     ///
     /// # Errors
     /// Returns [`TooManyQuotas`] if too many quotas are in use.
-    pub fn take(&mut self, now: u64, quota: &str, terms: &RateLimitTerms, has_waited: bool) -> Result<QuotaDecision, TooManyQuotas> {
+    pub fn take(&mut self, now: u64, quota: &str, terms: &RateLimitParams, has_waited: bool) -> Result<QuotaDecision, TooManyQuotas> {
         if !self.all.contains_key(quota) {
             self.make_room(now)?;
             self.all.insert(quota.to_owned(), Allowance::default());

@@ -5,14 +5,14 @@ use ursa_model::{Timestamp, ZoneName, labels::WritingControlPlane};
 use ursa_pki::TrustBundle;
 use ursa_state::{
     StoreView, WriteOp,
-    records::{self, RecordKind, StoredRecord, UnreadableRecord},
+    records::{self, InternalRecordKind, StoredRecord, UnreadableRecord},
 };
 use ursa_zone_world::{authority::CaState, world::ZoneSnapshot};
 
 use crate::derive::trust;
 
 /// The name of the Config.
-const NAME: &str = RecordKind::Recovery.name();
+const NAME: &str = InternalRecordKind::Recovery.name();
 
 /// The newest recovery of this zone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub(super) struct Record {
 }
 
 impl StoredRecord for Record {
-    const KIND: RecordKind = RecordKind::Recovery;
+    const KIND: InternalRecordKind = InternalRecordKind::Recovery;
 }
 
 impl Record {
@@ -85,7 +85,7 @@ pub(crate) fn expired_roots(world: &ZoneSnapshot, view: &StoreView, now: Timesta
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::{Changeset, HistoryId, OriginKind, REVISION_GAP, RecoveryOrigin, RequestId, StoreCommand, StoreState};
+    use ursa_state::{Changeset, HistoryId, HistoryOriginKind, NewHistoryParams, REVISION_GAP, RequestId, StoreCommand, StoreState};
 
     use super::*;
 
@@ -110,8 +110,8 @@ mod tests {
     #[test]
     fn only_a_restore_replaces_an_unreadable_record() {
         let state = state_with("{");
-        let restored = state.with_new_history(&RecoveryOrigin {
-            by: OriginKind::Restore,
+        let restored = state.with_new_history(&NewHistoryParams {
+            by: HistoryOriginKind::Restore,
             history: HistoryId(8),
             index: 0,
             gap: REVISION_GAP,

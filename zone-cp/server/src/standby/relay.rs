@@ -13,7 +13,7 @@ use ursa_runtime::{
     CancellationToken,
     lease::within,
     serve,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_store::Store;
 
@@ -39,7 +39,7 @@ impl Relay {
                 .await
                 .map_err(|error| anyhow::anyhow!("cannot listen on {address}: {error}"))?;
             let (port, store, connections) = (address.port(), store.clone(), tasks.clone());
-            tasks.spawn("relay", OnExit::Ignore, move |cancel| {
+            tasks.spawn("relay", TaskExitPolicy::Ignore, move |cancel| {
                 listen(listener, port, store, connections, cancel)
             });
         }
@@ -67,7 +67,7 @@ async fn listen(listener: TcpListener, port: u16, store: Store, tasks: TaskGroup
             continue;
         };
         let leader = leader.clone();
-        tasks.spawn("relayed", OnExit::Contain, move |cancel| async move {
+        tasks.spawn("relayed", TaskExitPolicy::Contain, move |cancel| async move {
             let _slot = slot;
             tokio::select! {
                 biased;

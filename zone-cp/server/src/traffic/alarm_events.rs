@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use ursa_diagnosis::{RefusalJudge, incident::ResourceHistory};
+use ursa_diagnosis::{DenialClassifier, incident::ResourceHistory};
 use ursa_model::{Timestamp, kind::dataplane::Dataplane};
 use ursa_policy::ParsedResource;
 use ursa_state::{
@@ -17,7 +17,7 @@ use ursa_traffic::{
     alarms::{AlarmKey, TrafficAlarm},
     cause::SuspectedCause,
     detector,
-    verdict::HealthProof,
+    verdict::HealthEvidence,
 };
 
 /// Removes the refusals that a user intends from this zone's findings, so that they get no event. Returns their edges.
@@ -31,7 +31,7 @@ pub(super) fn take_intended(
         durable: view,
         observed: Default::default(),
     };
-    let intended = RefusalJudge::new(&catalog)
+    let intended = DenialClassifier::new(&catalog)
         .with_proxies(proxies)
         .take_intended(std::slice::from_mut(window));
     intended.into_values().flatten().map(|one| one.edge).collect()
@@ -59,7 +59,7 @@ pub(super) fn examined(
 /// Removes the alarms from `told` that have ended without good calls, so that no event calls them well.
 pub(super) fn forget_unproven(told: &mut BTreeMap<AlarmKey, TrafficAlarm>, alarms: &[TrafficAlarm], window: &TrafficWindow) {
     let ended = window.findings.iter().flat_map(|findings| &findings.ended);
-    for end in ended.filter(|end| !matches!(end.proof, Some(HealthProof::Calls(_)))) {
+    for end in ended.filter(|end| !matches!(end.proof, Some(HealthEvidence::Calls(_)))) {
         let key = (end.mesh.clone(), end.service.clone(), end.kind);
         if told.get(&key).is_some_and(|alarm| alarm.since < end.at) && alarms.iter().all(|alarm| alarm.key() != key) {
             told.remove(&key);

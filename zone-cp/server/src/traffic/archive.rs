@@ -7,13 +7,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use ursa_store::local::{Error, LocalDb, LocalTable, LocalWriteBatch};
+use ursa_store::local::{Error, LocalDb, LocalDbTable, LocalWriteBatch};
 use ursa_traffic::{
     TrafficCounters, TrafficQuery, TrafficWindow,
     coverage::CoveredPeriods,
-    history::{self, HistoryAccumulator, HistoryResolution, HistoryRowKey, SHARDS, TrafficSums},
+    history::{self, SHARDS, TrafficHistoryAccumulator, TrafficHistoryResolution, TrafficHistoryRowKey, TrafficSums},
     ledger::{EdgeTraffic, RECENT_SECONDS},
-    monitor::AlarmMemory,
+    monitor::PersistedAlarmState,
 };
 
 /// The key of the stored alarms among the marks of the local database.
@@ -40,56 +40,56 @@ struct Rows {
     /// The value of [`LocalDb::loss_count`] when the sizes were read, or `None` if they must still be read.
     read_at: Option<u64>,
     /// Bytes in each shard, by tier and start time.
-    sizes: BTreeMap<(HistoryResolution, u64), [u64; SHARDS as usize]>,
+    sizes: BTreeMap<(TrafficHistoryResolution, u64), [u64; SHARDS as usize]>,
 }
 
 impl Rows {
-    fn set(&mut self, key: HistoryRowKey, bytes: usize) {
+    fn set(&mut self, key: TrafficHistoryRowKey, bytes: usize) {
         if let Some(size) = self.sizes.entry((key.tier, key.begin)).or_default().get_mut(usize::from(key.shard)) {
             *size = bytes as u64;
         }
     }
 
-    fn oldest(&self, tier: HistoryResolution) -> Option<u64> {
+    fn oldest(&self, tier: TrafficHistoryResolution) -> Option<u64> {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
     /// Returns the time of the oldest data in a tier (the per-minute or the per-hour rows). The oldest hourly row may cover only part of
     /// its hour. So if the oldest per-minute row is in that hour, the time of that row is returned.
-    fn since(&self, tier: HistoryResolution) -> Option<u64> {
+    fn since(&self, tier: TrafficHistoryResolution) -> Option<u64> {
         let oldest = self.oldest(tier)?;
         let minute = self
-            .oldest(HistoryResolution::Minutes)
+            .oldest(TrafficHistoryResolution::Minutes)
             .filter(|minute| tier.begin(*minute) == oldest);
         Some(minute.unwrap_or(oldest))
     }
 
     /// Returns the time in which the rows of a tier prove that the zone has counted calls. Where per-minute rows exist, they decide,
     /// because they also show short gaps.
-    fn coverage(&self, tier: HistoryResolution) -> CoveredPeriods {
-        let [minutes, hours] = [HistoryResolution::Minutes, HistoryResolution::Hours].map(|tier| {
+    fn coverage(&self, tier: TrafficHistoryResolution) -> CoveredPeriods {
+        let [minutes, hours] = [TrafficHistoryResolution::Minutes, TrafficHistoryResolution::Hours].map(|tier| {
             let rows = self.sizes.range((tier, 0)..=(tier, u64::MAX));
             CoveredPeriods::of_rows(rows.map(|((_, begin), _)| *begin), tier.length())
         });
-        let earlier = hours.between(0, self.oldest(HistoryResolution::Minutes).unwrap_or(u64::MAX));
+        let earlier = hours.between(0, self.oldest(TrafficHistoryResolution::Minutes).unwrap_or(u64::MAX));
         minutes.union(&earlier).between(self.oldest(tier).unwrap_or(u64::MAX), u64::MAX)
     }
 
     /// Removes the history rows that are too old, and returns the keys of all removed rows. If the remaining rows exceed `max_bytes`, it
     /// also removes the oldest rows of the tier (per-minute or per-hour) that uses more space, so that neither tier displaces the other.
-    fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<HistoryRowKey> {
+    fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<TrafficHistoryRowKey> {
         let mut gone = Vec::new();
-        let mut take = |rows: &mut Self, tier: HistoryResolution, begin: u64| -> u64 {
+        let mut take = |rows: &mut Self, tier: TrafficHistoryResolution, begin: u64| -> u64 {
             let sizes = rows.sizes.remove(&(tier, begin)).unwrap_or_default();
             gone.extend(
                 (0..SHARDS)
                     .zip(sizes)
                     .filter(|(_, size)| *size > 0)
-                    .map(|(shard, _)| HistoryRowKey { tier, shard, begin }),
+                    .map(|(shard, _)| TrafficHistoryRowKey { tier, shard, begin }),
             );
             sizes.iter().sum()
         };
-        for tier in HistoryResolution::ALL {
+        for tier in TrafficHistoryResolution::ALL {
             while let Some(begin) = self.oldest(tier).filter(|begin| begin + tier.kept() + MARGIN < now) {
                 take(self, tier, begin);
             }
@@ -100,12 +100,12 @@ impl Rows {
                 .flat_map(|(_, sizes)| sizes)
                 .sum::<u64>()
         };
-        let [mut minutes, mut hours] = [HistoryResolution::Minutes, HistoryResolution::Hours].map(bytes_of);
+        let [mut minutes, mut hours] = [TrafficHistoryResolution::Minutes, TrafficHistoryResolution::Hours].map(bytes_of);
         while minutes + hours > max_bytes {
             let (tier, bytes) = if minutes >= hours {
-                (HistoryResolution::Minutes, &mut minutes)
+                (TrafficHistoryResolution::Minutes, &mut minutes)
             } else {
-                (HistoryResolution::Hours, &mut hours)
+                (TrafficHistoryResolution::Hours, &mut hours)
             };
             let Some(begin) = self.oldest(tier) else { break };
             *bytes -= take(self, tier, begin);
@@ -115,15 +115,15 @@ impl Rows {
 }
 
 /// Returns the key range of one shard, starting at the time `from`.
-fn range(tier: HistoryResolution, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
-    let key = |begin| HistoryRowKey { tier, shard, begin }.bytes();
+fn range(tier: TrafficHistoryResolution, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
+    let key = |begin| TrafficHistoryRowKey { tier, shard, begin }.bytes();
     (key(from), key(u64::MAX))
 }
 
 /// Decodes one row of the traffic history, and calls `see` with the row's start time and each `EdgeTraffic` in it. A row that a newer version of
 /// Ursa wrote is skipped.
 fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, EdgeTraffic)) {
-    if let Some((key, flows)) = HistoryRowKey::parse(key).zip(history::decode(value)) {
+    if let Some((key, flows)) = TrafficHistoryRowKey::parse(key).zip(history::decode(value)) {
         flows.into_iter().for_each(|flow| see(key.begin, flow));
     }
 }
@@ -145,14 +145,16 @@ impl Archive {
         let mut rows = self.rows.lock().await;
         if rows.read_at != Some(local.loss_count()) {
             let mut found = Rows::default();
-            for (tier, shard) in HistoryResolution::ALL
+            for (tier, shard) in TrafficHistoryResolution::ALL
                 .into_iter()
                 .flat_map(|tier| (0..SHARDS).map(move |shard| (tier, shard)))
             {
                 let note = |found: &mut Rows, key: &[u8], value: &[u8]| {
-                    HistoryRowKey::parse(key).into_iter().for_each(|key| found.set(key, value.len()))
+                    TrafficHistoryRowKey::parse(key)
+                        .into_iter()
+                        .for_each(|key| found.set(key, value.len()))
                 };
-                found = local.fold(LocalTable::Traffic, range(tier, shard, 0), found, note).await?;
+                found = local.fold(LocalDbTable::Traffic, range(tier, shard, 0), found, note).await?;
             }
             found.read_at = Some(local.loss_count());
             *rows = found;
@@ -176,14 +178,14 @@ impl Archive {
         for (key, sums) in new.await.map_err(|_| Error::Closed)? {
             let add = |sums: &mut TrafficSums, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| sums.add(flow));
             let value = local
-                .fold(LocalTable::Traffic, (key.bytes(), key.bytes()), sums, add)
+                .fold(LocalDbTable::Traffic, (key.bytes(), key.bytes()), sums, add)
                 .await?
                 .encode();
             rows.set(key, value.len());
-            batch.put(LocalTable::Traffic, &key.bytes(), value);
+            batch.put(LocalDbTable::Traffic, &key.bytes(), value);
         }
         for key in rows.expire(now, self.max_bytes) {
-            batch.remove(LocalTable::Traffic, &key.bytes());
+            batch.remove(LocalDbTable::Traffic, &key.bytes());
         }
         if batch.is_empty() {
             rows.read_at = read_at;
@@ -198,12 +200,12 @@ impl Archive {
     }
 
     /// Stores the open alarms, or removes the stored ones if there are none.
-    pub(super) async fn remember(&self, memory: impl FnOnce() -> Option<AlarmMemory>) -> Result<(), Error> {
+    pub(super) async fn remember(&self, memory: impl FnOnce() -> Option<PersistedAlarmState>) -> Result<(), Error> {
         let Some(local) = &self.local else { return Ok(()) };
         let (_turn, mut batch) = (self.remembering.lock().await, LocalWriteBatch::default());
         match memory().and_then(|memory| serde_json::to_vec(&memory).ok()) {
-            Some(bytes) => batch.put(LocalTable::Marks, ALARMS, bytes),
-            None if local.get(LocalTable::Marks, ALARMS.to_vec()).await?.is_some() => batch.remove(LocalTable::Marks, ALARMS),
+            Some(bytes) => batch.put(LocalDbTable::Marks, ALARMS, bytes),
+            None if local.get(LocalDbTable::Marks, ALARMS.to_vec()).await?.is_some() => batch.remove(LocalDbTable::Marks, ALARMS),
             None => return Ok(()),
         }
         local.apply(batch).await?;
@@ -211,23 +213,23 @@ impl Archive {
     }
 
     /// Reads the stored alarms. `None` if there are none, or if they cannot be read.
-    pub(super) async fn memory(&self) -> Option<AlarmMemory> {
-        let bytes = self.local.as_ref()?.get(LocalTable::Marks, ALARMS.to_vec()).await.ok()??;
+    pub(super) async fn memory(&self) -> Option<PersistedAlarmState> {
+        let bytes = self.local.as_ref()?.get(LocalDbTable::Marks, ALARMS.to_vec()).await.ok()??;
         serde_json::from_slice(&bytes).ok()
     }
 
     /// Answers a query for which [`TrafficQuery::needs_history`] is true.
     pub(super) async fn read(&self, query: &TrafficQuery, now: u64) -> Result<TrafficWindow, Error> {
-        let mut reading = HistoryAccumulator::new(query.clone(), now);
+        let mut reading = TrafficHistoryAccumulator::new(query.clone(), now);
         let (tier, from) = (reading.tier, reading.from);
         let mut rows = None;
         if let Some(local) = &self.local {
             rows = Some(self.lock(local).await?);
             for shard in reading.shards() {
-                let add = |reading: &mut HistoryAccumulator, key: &[u8], value: &[u8]| {
+                let add = |reading: &mut TrafficHistoryAccumulator, key: &[u8], value: &[u8]| {
                     flows_of(key, value, |begin, flow| reading.add(begin, flow))
                 };
-                reading = local.fold(LocalTable::Traffic, range(tier, shard, from), reading, add).await?;
+                reading = local.fold(LocalDbTable::Traffic, range(tier, shard, from), reading, add).await?;
             }
         }
         let (unsaved, recent) = {
@@ -246,7 +248,7 @@ impl Archive {
     }
 
     /// Returns the time in which the stored rows of a tier prove that the zone has counted calls. It is empty if they cannot be read.
-    pub(super) async fn coverage(&self, tier: HistoryResolution) -> CoveredPeriods {
+    pub(super) async fn coverage(&self, tier: TrafficHistoryResolution) -> CoveredPeriods {
         let Some(local) = &self.local else {
             return CoveredPeriods::default();
         };
@@ -260,7 +262,12 @@ impl Archive {
         for shard in 0..SHARDS {
             let pass = move |state: &mut T, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| see(state, flow));
             state = local
-                .fold(LocalTable::Traffic, range(HistoryResolution::Minutes, shard, from), state, pass)
+                .fold(
+                    LocalDbTable::Traffic,
+                    range(TrafficHistoryResolution::Minutes, shard, from),
+                    state,
+                    pass,
+                )
                 .await?;
         }
         Ok(state)
@@ -277,9 +284,12 @@ mod tests {
     /// Builds rows of 100 bytes each, all in one shard.
     fn rows(minutes: u64, hours: u64) -> Rows {
         let mut rows = Rows::default();
-        for (tier, count) in [(HistoryResolution::Minutes, minutes), (HistoryResolution::Hours, hours)] {
+        for (tier, count) in [
+            (TrafficHistoryResolution::Minutes, minutes),
+            (TrafficHistoryResolution::Hours, hours),
+        ] {
             for begin in (1..=count).map(|age| NOW - age * tier.length()) {
-                rows.set(HistoryRowKey { tier, shard: 3, begin }, 100);
+                rows.set(TrafficHistoryRowKey { tier, shard: 3, begin }, 100);
             }
         }
         rows
@@ -292,7 +302,7 @@ mod tests {
         assert_eq!(gone.len(), 2000 - 25 * 60 + 200 - 169);
         assert!(gone.iter().all(|key| key.shard == 3));
         assert_eq!(
-            HistoryResolution::ALL.map(|tier| rows.since(tier)),
+            TrafficHistoryResolution::ALL.map(|tier| rows.since(tier)),
             [Some(NOW - 25 * 3600), Some(NOW - 169 * 3600)]
         );
     }
@@ -302,12 +312,12 @@ mod tests {
         let mut rows = rows(100, 10);
         assert_eq!(rows.expire(NOW, 3000).len(), 80);
         assert_eq!(
-            HistoryResolution::ALL.map(|tier| rows.since(tier)),
+            TrafficHistoryResolution::ALL.map(|tier| rows.since(tier)),
             [Some(NOW - 20 * 60), Some(NOW - 10 * 3600)]
         );
         rows.expire(NOW, 600);
         assert_eq!(
-            HistoryResolution::ALL.map(|tier| rows.since(tier)),
+            TrafficHistoryResolution::ALL.map(|tier| rows.since(tier)),
             [Some(NOW - 3 * 60), Some(NOW - 3 * 3600)]
         );
     }
@@ -316,12 +326,12 @@ mod tests {
     fn coverage_of_the_history_omits_the_hours_without_a_zone() {
         let mut rows = rows(600, 48);
         rows.sizes.retain(|(_, begin), _| !(NOW - 5 * 3600..NOW - 2 * 3600).contains(begin));
-        let seconds = HistoryResolution::ALL.map(|tier| rows.coverage(tier).seconds());
+        let seconds = TrafficHistoryResolution::ALL.map(|tier| rows.coverage(tier).seconds());
         assert_eq!(seconds, [7 * 3600 - 4 * 60, (37 + 7) * 3600 - 4 * 60]);
     }
 
     #[test]
     fn hourly_tier_begins_at_its_first_recorded_minute() {
-        assert_eq!(rows(5, 1).since(HistoryResolution::Hours), Some(NOW - 300));
+        assert_eq!(rows(5, 1).since(TrafficHistoryResolution::Hours), Some(NOW - 300));
     }
 }

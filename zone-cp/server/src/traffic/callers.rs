@@ -13,7 +13,7 @@ use ursa_model::{Resource, Timestamp, ZoneName, labels::WritingControlPlane};
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{
     Changeset, RequestId, StoreView, WriteOp, pieces,
-    records::{self, RecordKind, StoredRecord, UnreadableRecord},
+    records::{self, InternalRecordKind, StoredRecord, UnreadableRecord},
 };
 use ursa_traffic::{
     TrafficCounters, TrafficQuery, TrafficWindow,
@@ -36,11 +36,11 @@ const MAX_ENTRY: usize = 1024 * 1024;
 pub(crate) struct CallersRecord(CallerHistoryRecord);
 
 impl StoredRecord for CallersRecord {
-    const KIND: RecordKind = RecordKind::Callers;
+    const KIND: InternalRecordKind = InternalRecordKind::Callers;
 }
 
 fn name(number: u8) -> String {
-    RecordKind::Callers.named(&number.to_string())
+    InternalRecordKind::Callers.named(&number.to_string())
 }
 
 struct State {

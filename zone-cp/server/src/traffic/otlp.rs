@@ -22,7 +22,7 @@ use prost::Message;
 use tracing::{info, warn};
 use ursa_model::Timestamp;
 use ursa_runtime::{CancellationToken, error::ErrorChain, heartbeat, lease::within, tls, version};
-use ursa_traffic::{TrafficCounters, TrafficEdge, ledger::EdgeTotal};
+use ursa_traffic::{TrafficCounters, TrafficEdge, ledger::CumulativeEdgeCounts};
 
 use super::{
     TrafficCollector,
@@ -177,9 +177,9 @@ fn of_callee(TrafficEdge { mesh, from, to }: &TrafficEdge, more: Option<(&str, &
 }
 
 /// Builds the export request for `totals`, which must be sorted by edge. `now` is in nanoseconds since the Unix epoch.
-fn request(totals: &[EdgeTotal], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
+fn request(totals: &[CumulativeEdgeCounts], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
     let callers = totals.chunk_by(|a, b| (&a.edge.mesh, &a.edge.from) == (&b.edge.mesh, &b.edge.from));
-    let resource = |totals: &[EdgeTotal]| {
+    let resource = |totals: &[CumulativeEdgeCounts]| {
         let TrafficEdge { mesh, from, .. } = &*totals.first()?.edge;
         // Put the mesh and zone into the instance ID. Backends identify a resource only by the
         // three `service.*` attributes, and two zones may have the same workload.
@@ -227,7 +227,7 @@ fn with_http_names(mut metrics: Vec<Metric>, are_wanted: bool) -> Vec<Metric> {
 }
 
 /// The metrics of one caller.
-fn metrics(totals: &[EdgeTotal], now: u64) -> Vec<Metric> {
+fn metrics(totals: &[CumulativeEdgeCounts], now: u64) -> Vec<Metric> {
     let aggregation_temporality = AggregationTemporality::Cumulative.into();
     let metric = |name: &str, unit: &str, help: &str, data| Metric {
         name: name.to_owned(),
@@ -236,7 +236,7 @@ fn metrics(totals: &[EdgeTotal], now: u64) -> Vec<Metric> {
         data: Some(data),
         ..Metric::default()
     };
-    let point = |total: &EdgeTotal, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
+    let point = |total: &CumulativeEdgeCounts, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
         attributes: of_callee(&total.edge, more),
         start_time_unix_nano: total.since.saturating_mul(NANOS),
         time_unix_nano: now,

@@ -9,7 +9,7 @@ use tonic::{Code, Request, Status, body::Body};
 use tower::Service as _;
 use ursa_proto::discovery::{DeltaDiscoveryResponse, Resource};
 use ursa_zone_xds::{
-    server::{AdsGrpcService, AdsRequestStream, DeltaAds, LazyResponse},
+    server::{AdsGrpcService, AdsRequestStream, DeltaAds, LazyAdsResponse},
     snapshot::{XdsResource, XdsType},
 };
 
@@ -20,7 +20,7 @@ struct Parts {
     resources: Vec<XdsResource>,
 }
 
-impl LazyResponse for Parts {
+impl LazyAdsResponse for Parts {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }
@@ -135,7 +135,7 @@ struct Kept {
     head: DeltaDiscoveryResponse,
 }
 
-impl LazyResponse for Kept {
+impl LazyAdsResponse for Kept {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }

@@ -48,17 +48,17 @@ fn put_front(zone: &mut ZoneFixture, name: &str, addresses: &[&str]) {
     zone.put_raw(Kind::MeshService, MESH, name, labels, spec, Some(json!({"vips": vips})));
 }
 
-fn demand(asked: &[&str]) -> OnDemandState {
+fn demand(asked: &[&str]) -> OnDemandDiscoveryState {
     let asked = asked.iter().map(|address| address.parse().unwrap());
-    OnDemandState {
+    OnDemandDiscoveryState {
         asked: asked.clone().collect(),
         released: asked.collect(),
         calls_pods: true,
-        ..OnDemandState::default()
+        ..OnDemandDiscoveryState::default()
     }
 }
 
-fn generate(world: &ZoneSnapshot, demand: &OnDemandState) -> (ProxySnapshot, ConfigDependencies) {
+fn generate(world: &ZoneSnapshot, demand: &OnDemandDiscoveryState) -> (ProxySnapshot, ConfigDependencies) {
     ProxyConfigEncoder::default()
         .generate(world, &ProxyId::new(MESH, "web-1"), Some(demand), None)
         .unwrap()
@@ -155,7 +155,7 @@ fn sidecar_with_a_list_calls_only_the_pods_of_its_services() {
 #[test]
 fn on_demand_address_is_held_until_envoy_has_its_listeners() {
     let world = cluster("/run/web").world();
-    let waits = |demand: &OnDemandState| {
+    let waits = |demand: &OnDemandDiscoveryState| {
         let listener = redact_keys(XdsType::Listener, &generate(&world, demand).0.of(XdsType::Listener)[OUTBOUND]).unwrap();
         let condition = listener["filterChainMatcher"]["matcherList"]["matchers"][1].to_string();
         Vec::from_iter(condition.split('"').filter(|word| word.starts_with("10."))).join(" ")

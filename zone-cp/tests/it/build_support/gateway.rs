@@ -8,7 +8,7 @@ use tokio_rustls::client::TlsStream;
 use ursa_model::{Kind, labels};
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::ProxyConfigEncoder;
-use ursa_zone_world::proxy::{NewStream, ProxyId, ProxyStream};
+use ursa_zone_world::proxy::{NewProxyStream, ProxyId, ProxyStream};
 
 use crate::{
     ads::TestAdsServer,
@@ -73,11 +73,11 @@ impl ZoneFixture {
 
     /// Like [`Self::connect_bound`], for several proxies at once.
     pub fn connect_all(&mut self, proxies: &[&str], workload: Option<&str>, authorities: &Path) {
-        let new = Arc::new(NewStream {
+        let new = Arc::new(NewProxyStream {
             workload: workload.map(Arc::from),
             system_ca: authorities.to_str().map(Arc::from),
             lacks_route_filters: self.has_old_envoys,
-            ..NewStream::default()
+            ..NewProxyStream::default()
         });
         let stream = |proxy: &&str| {
             (

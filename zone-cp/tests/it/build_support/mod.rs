@@ -16,8 +16,8 @@ use ursa_state::{Changeset, PutOp, RequestId, StoreCommand, StoreState, WriteOp,
 use ursa_zone_envoy::{ProxyConfigEncoder, plan::ProxyConfigPlan, snapshot::ProxySnapshot};
 use ursa_zone_world::{
     addresses::{ResolvedNames, UnreachableIngresses},
-    external_sources::{IdTokens, KeySets},
-    proxy::{IssuedSvid, NewStream, ProxyId, ProxyStream, ProxyStreams, SidecarFiles, SvidsByProxy},
+    external_sources::{IdTokens, JwksByUrl},
+    proxy::{IssuedSvid, NewProxyStream, ProxyId, ProxyStream, ProxyStreams, SidecarFiles, SvidsByProxy},
     world::{SnapshotInputs, ZoneSnapshot},
 };
 
@@ -71,7 +71,7 @@ pub struct ZoneFixture {
     /// Ingresses of other zones that do not answer.
     pub silent: UnreachableIngresses,
     /// The public keys of JWT issuers.
-    pub key_sets: KeySets,
+    pub key_sets: JwksByUrl,
     pub id_tokens: IdTokens,
     /// Proxies that are connected.
     pub seen: ProxyStreams,
@@ -104,7 +104,7 @@ impl ZoneFixture {
             problems: Vec::new(),
             names: ResolvedNames::new(),
             silent: UnreachableIngresses::new(),
-            key_sets: KeySets::new(),
+            key_sets: JwksByUrl::new(),
             id_tokens: IdTokens::new(),
             seen: ProxyStreams::default(),
             has_old_envoys: false,
@@ -222,15 +222,15 @@ impl ZoneFixture {
     pub fn connect(&mut self, proxy: &str, files: SidecarFiles) {
         self.connect_as(
             proxy,
-            NewStream {
+            NewProxyStream {
                 files: Some(Arc::new(files)),
-                ..NewStream::default()
+                ..NewProxyStream::default()
             },
         );
     }
 
     /// Connects a proxy with these stream properties.
-    pub fn connect_as(&mut self, proxy: &str, new: NewStream) {
+    pub fn connect_as(&mut self, proxy: &str, new: NewProxyStream) {
         let stream = ProxyStream {
             number: 1,
             new: Arc::new(new),

@@ -17,7 +17,7 @@ use crate::{
 pub const EAST: usize = 0;
 pub const WEST: usize = 1;
 
-pub struct NewMesh {
+pub struct NewMeshFixture {
     binary: PathBuf,
     pub a: DemoAddresses,
     pub zones: [(ZoneFixture, TestAdsServer); 2],
@@ -28,7 +28,7 @@ pub struct NewMesh {
     envoys: Vec<(usize, String, RunningEnvoy)>,
 }
 
-impl NewMesh {
+impl NewMeshFixture {
     /// Starts the caller and the ingress. The service `backend` gets one port for each protocol, but no instance.
     pub async fn start(binary: &Path, protocols: &[&'static str]) -> Self {
         let a = free_addresses();

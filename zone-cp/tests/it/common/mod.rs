@@ -17,10 +17,11 @@ use ursa_proto::discovery::{
 };
 use ursa_runtime::{
     stages::PropagationLog,
-    tasks::{OnExit, TaskGroup},
+    tasks::{TaskExitPolicy, TaskGroup},
 };
 use ursa_state::{
-    ApplyOutcome, Changeset, HistoryId, ObservedTier, PutOp, RequestId, StoreCommand, StoreState, StoreView, WriteOp, WritePrecondition,
+    ApplyOutcome, Changeset, HistoryId, ObservedStateStore, PutOp, RequestId, StoreCommand, StoreState, StoreView, WriteOp,
+    WritePrecondition,
     events::{EventRecorder, NewEvent},
 };
 use ursa_test_kit::wait;
@@ -105,7 +106,7 @@ pub fn put(kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Va
 /// An in-memory zone control plane that tests connect to as a proxy would.
 pub struct TestZone {
     pub store: MemoryStore,
-    pub observed: ObservedTier,
+    pub observed: ObservedStateStore,
     pub key: SigningKey,
     pub address: SocketAddr,
     pub tasks: TaskGroup,
@@ -130,7 +131,7 @@ impl TestZone {
     /// Starts the zone with `zone_acks` standing in for the other zones.
     pub async fn beside(zone_acks: Option<Arc<dyn ZoneAckSource>>) -> Self {
         let zone: ZoneName = "west".parse().unwrap();
-        let (tasks, store, observed) = (TaskGroup::new(), MemoryStore::new(), ObservedTier::default());
+        let (tasks, store, observed) = (TaskGroup::new(), MemoryStore::new(), ObservedStateStore::default());
         let key = SigningKey::generate().unwrap();
         let secret = serde_json::to_value(Secret::of(key.private_pem().as_bytes())).unwrap();
         store.put(vec![
@@ -153,7 +154,7 @@ impl TestZone {
             sign: ursa_zone_cp::signing::signers(None, None),
             other_zones: None,
         };
-        tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
+        tasks.spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
         let registrar = DataplaneRegistrar::new(zone.clone(), store.subscribe(), propose);
         let metrics = XdsMetrics::default();
         let (events, happened) = EventRecorder::in_zone("west");
@@ -201,7 +202,7 @@ impl TestZone {
                 nodes: Arc::new(move || hosts.lock().clone()),
             }));
         let serving = tasks.clone();
-        tasks.spawn("server", OnExit::Ignore, move |cancel| {
+        tasks.spawn("server", TaskExitPolicy::Ignore, move |cancel| {
             ursa_runtime::serve::http(listener, app, ursa_runtime::serve::ListenerLimits::default(), serving, cancel)
         });
         Self {
@@ -229,7 +230,8 @@ impl TestZone {
             events: self.events.clone(),
             metrics: IngressMetrics::default(),
         };
-        self.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
+        self.tasks
+            .spawn("ingress-probes", TaskExitPolicy::Shutdown, |cancel| prober.run(cancel));
     }
 
     /// Returns the events since the last call.

@@ -39,7 +39,7 @@ impl InspectedControlPlane for RunningPlane {
     fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
             let ZoneReplies { zones, missing } =
-                ZoneReplies::<ZonePropagation>::ask(&self.0, question::InEffectQuery { change: None, wait_ms: 0 }).await;
+                ZoneReplies::<ZonePropagation>::ask(&self.0, question::PropagationQuery { change: None, wait_ms: 0 }).await;
             match &zones[..] {
                 [zone] if zone.lagging_count == 0 => Ok(self.1.view().revision()),
                 _ => Err(format!("{zones:?} {missing:?}")),

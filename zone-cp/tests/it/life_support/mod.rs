@@ -27,10 +27,10 @@ use ursa_proxy::{
     supervisor,
 };
 use ursa_runtime::{
-    OnExit, PropagationLog, Readiness, RedactedValue, TaskGroup, diagnostics, serve,
+    PropagationLog, Readiness, RedactedValue, TaskExitPolicy, TaskGroup, diagnostics, serve,
     tls::{self, ServerTls, TlsVersions},
 };
-use ursa_state::ObservedTier;
+use ursa_state::ObservedStateStore;
 use ursa_sync::quotas::QuotaGrantor;
 use ursa_zone_cp::{
     connections::ProxyRegistry,
@@ -74,7 +74,7 @@ const ZONE: &str = "west";
 pub struct RestartableZone {
     pub dir: TempDir,
     pub store: MemoryStore,
-    pub observed: ObservedTier,
+    pub observed: ObservedStateStore,
     key: SigningKey,
     tls: ServerTls,
     envoy: PathBuf,
@@ -137,7 +137,7 @@ impl RestartableZone {
         let mut life = Self {
             dir,
             store,
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             key,
             tls,
             envoy,
@@ -172,7 +172,7 @@ impl RestartableZone {
             sign: ursa_zone_cp::signing::signers(None, None),
             other_zones: None,
         };
-        tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
+        tasks.spawn("reconcile", TaskExitPolicy::Shutdown, |cancel| reconciler.run(cancel));
         let registrar = DataplaneRegistrar::new(zone.clone(), self.store.subscribe(), propose);
         let metrics = XdsMetrics::default();
         let drain = DrainHandler {
@@ -196,7 +196,7 @@ impl RestartableZone {
         };
         let limiter = RateLimiter::new(registrar.clone(), self.quotas.clone());
         let taking = limiter.clone();
-        tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
+        tasks.spawn("quotas", TaskExitPolicy::Shutdown, |cancel| taking.run(cancel));
         let traffic = TrafficCollector::new(zone.clone(), &Default::default(), None);
         let inspection = ProxyInspector::new(
             world_views.clone(),
@@ -250,7 +250,7 @@ impl RestartableZone {
         let listener = TcpListener::bind(self.address).await.unwrap();
         let config = self.tls.server_config_for(&["h2", "http/1.1"], TlsVersions::Tls12AndTls13);
         let owner = tasks.clone();
-        tasks.spawn("server", OnExit::Ignore, move |cancel| {
+        tasks.spawn("server", TaskExitPolicy::Ignore, move |cancel| {
             serve::https(listener, config, app, serve::ListenerLimits::default(), owner, cancel)
         });
         *self.end.plane.lock() = Some(RunningPlane(inspection.clone(), self.store.clone()));
@@ -443,7 +443,7 @@ impl RestartableZone {
             redirected: false,
         });
         let questions = ursa_proxy::control_plane::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
-        tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(phases, cancel));
+        tasks.spawn("questions", TaskExitPolicy::Ignore, |cancel| questions.answer(phases, cancel));
         let supervisor = EnvoySupervisor {
             config,
             spec,

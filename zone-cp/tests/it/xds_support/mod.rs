@@ -14,7 +14,7 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Error
 use ursa_zone_xds::{
     machine::{AdsAction, AdsEvent, AdsReport, AdsStateMachine},
     response::AdsResponse,
-    server::LazyResponse as _,
+    server::LazyAdsResponse as _,
     snapshot::{ProxySnapshot, SharedXdsResources, XdsName, XdsResource, XdsResourceSet, XdsType},
 };
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::changes::{DependencyTopic, MeshChanges};
+use crate::changes::{ConfigDependencyKey, MeshChanges};
 
 /// Number of changes that are remembered.
 const LENGTH: u64 = 256;
 
 /// The last changes of a mesh, by number. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct EndpointLog(RedBlackTreeMapSync<u64, Entry>);
+pub struct EndpointChangeLog(RedBlackTreeMapSync<u64, Entry>);
 
 #[derive(Debug)]
 struct Entry {
@@ -20,10 +20,10 @@ struct Entry {
     services: Vec<Arc<str>>,
 }
 
-impl EndpointLog {
+impl EndpointChangeLog {
     pub(super) fn push(&mut self, before: Arc<()>, changes: &MeshChanges) {
         let services = changes.topics.iter().filter_map(|topic| match topic {
-            DependencyTopic::Behind(service) => Some(service.clone()),
+            ConfigDependencyKey::Behind(service) => Some(service.clone()),
             _ => None,
         });
         let (number, services) = (self.0.last().map_or(LENGTH, |(last, _)| last + 1), services.collect());
@@ -51,9 +51,13 @@ mod tests {
 
     #[test]
     fn evicted_or_foreign_log_marker_gives_no_changes_list() {
-        let (mut log, markers) = (EndpointLog::default(), Vec::from_iter((0..300).map(|_| Arc::new(()))));
+        let (mut log, markers) = (EndpointChangeLog::default(), Vec::from_iter((0..300).map(|_| Arc::new(()))));
         for (number, marker) in markers.iter().enumerate() {
-            let topics = [DependencyTopic::AnyEndpoint, DependencyTopic::Behind(number.to_string().into())].into();
+            let topics = [
+                ConfigDependencyKey::AnyEndpoint,
+                ConfigDependencyKey::Behind(number.to_string().into()),
+            ]
+            .into();
             log.push(
                 marker.clone(),
                 &MeshChanges {

@@ -13,7 +13,7 @@ use ursa_policy::ParsedResource;
 use ursa_state::StoreView;
 
 use super::{CloudCredentials, ResourcesByName};
-use crate::{authority, external_sources::ExternalData};
+use crate::{authority, external_sources::FileOrEnvContents};
 
 /// The TLS material and credentials of one external service.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -92,6 +92,6 @@ fn text(service: &ParsedResource<MeshExternalService>, source: &SecureDataSource
     if matches!(source.kind, DataSourceKind::File | DataSourceKind::EnvVar) {
         return Err("it is a file or variable of the control plane, which an external service may not read; use a Secret".into());
     }
-    let content = authority::content(source, service.resource.mesh(), view, &ExternalData::new())?;
+    let content = authority::content(source, service.resource.mesh(), view, &FileOrEnvContents::new())?;
     String::from_utf8(content).map_err(|_| "it is not text; certificates and keys must be PEM".into())
 }

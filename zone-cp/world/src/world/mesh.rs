@@ -17,20 +17,20 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{DestinationIndex, ParsedPolicy, ParsedResource, PolicyIndex, SharedRules};
+use ursa_policy::{DestinationIndex, MergedRuleCache, ParsedPolicy, ParsedResource, PolicyIndex};
 use ursa_state::StoreView;
 
 use super::{
-    EndpointLog, GatewaySecrets, PermittedTargets, RelayIndex, SecretsByService, ServiceMembership, SnapshotInputs, VersionStamp,
-    VersionStamps, ZoneEgresses, egress_zone, ids_of_other_zone, material,
+    EndpointChangeLog, GatewaySecrets, MeshPartVersion, MeshPartVersions, PermittedTargets, SecretsByService, ServiceMembership,
+    SnapshotInputs, ZoneEgresses, ZoneRelayIndex, egress_zone, ids_of_other_zone, material,
 };
 use crate::{
     addresses::{DistanceByZone, ResolvedNames, UnreachableIngresses},
-    authority::{AuthorityInputs, CaState, ResolvedAuthority},
-    changes::{DependencyTopic, MeshChanges},
+    authority::{CaState, IdentityCaInputs, ResolvedIdentityCa},
+    changes::{ConfigDependencyKey, MeshChanges},
     directory::{HostnameGenerators, VipDirectory},
     drains::ZoneDrains,
-    external_sources::{ExternalData, IdTokens, KeySets},
+    external_sources::{FileOrEnvContents, IdTokens, JwksByUrl},
     pods::PodIndex,
     ranges::CidrRange,
     trusted::MeshTrustRoots,
@@ -64,12 +64,12 @@ pub struct MeshSnapshot {
     /// The ingress addresses of all zones. Changes are detected by pointer comparison. The `Arc` is therefore also replaced when an
     /// unchanged address maps to different sockets, for example after a DNS change.
     pub addresses: SortedResources<MeshZoneAddress>,
-    pub relays: Arc<RelayIndex>,
+    pub relays: Arc<ZoneRelayIndex>,
     /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer
     /// comparisons detect the change.
     pub identities: SortedResources<MeshIdentity>,
     /// The state of each identity's CA in this zone.
-    pub authorities: BTreeMap<ResourceKey, ResolvedAuthority>,
+    pub authorities: BTreeMap<ResourceKey, ResolvedIdentityCa>,
     pub trusts: SortedResources<MeshTrust>,
     /// The OpenTelemetry collectors that receive logs and traces.
     pub collectors: SortedResources<MeshOpenTelemetryBackend>,
@@ -110,20 +110,20 @@ pub struct MeshSnapshot {
     pub offline: OfflineZonesMode,
     /// The drained zones. Some or all calls to these zones are moved to other zones.
     pub drains: Arc<ZoneDrains>,
-    pub given: Arc<ExternalData>,
-    pub key_sets: Arc<KeySets>,
+    pub given: Arc<FileOrEnvContents>,
+    pub key_sets: Arc<JwksByUrl>,
     pub id_tokens: Arc<IdTokens>,
     pub gateway_secrets: Arc<GatewaySecrets>,
     /// A cache of merged policy rules, shared by all proxies.
-    pub rules: Arc<SharedRules>,
+    pub rules: Arc<MergedRuleCache>,
     /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
-    pub endpoint_log: EndpointLog,
+    pub endpoint_log: EndpointChangeLog,
     /// A change marker that is compared by pointer. Unlike `as_of`, it is not replaced when this zone's proxies or the policies change.
     /// Changes of proxies and policies are detected separately.
     pub surroundings_as_of: Arc<()>,
     /// One change marker for each topic (a part of the mesh that configurations depend on). A marker is replaced when its topic changes.
-    pub stamps: VersionStamps,
+    pub stamps: MeshPartVersions,
     /// Parse errors by resource kind, for the kinds that are kept as one list and updated as a whole.
     pub unread: BTreeMap<Kind, Vec<String>>,
     /// Parse errors by resource key, for the kinds that are updated one resource at a time.
@@ -203,7 +203,7 @@ impl MeshSnapshot {
         let is_touched = |kind| is_touched(kind, touched);
         if !Arc::ptr_eq(&self.names, &inputs.names) {
             self.names = inputs.names.clone();
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
@@ -217,17 +217,17 @@ impl MeshSnapshot {
                     .iter()
                     .any(has_changed)
                 {
-                    changes.topics.insert(DependencyTopic::Ingresses(zone.into()));
+                    changes.topics.insert(ConfigDependencyKey::Ingresses(zone.into()));
                 }
             }
         }
         if std::mem::replace(&mut self.distances, inputs.distances.clone()) != inputs.distances {
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
         for (before, after) in self.update(view, Kind::Dataplane, touched, |mesh| &mut mesh.dataplanes) {
             if let Some(egresses) = self.egresses.change(before.as_ref(), after.as_ref()) {
                 self.egresses = Arc::new(egresses);
-                changes.topics.insert(DependencyTopic::Egresses);
+                changes.topics.insert(ConfigDependencyKey::Egresses);
             }
             self.follow_tunnel_ingress(before.as_ref(), after.as_ref(), &mut changes);
             self.pods.change(before.as_ref(), after.as_ref(), &mut changes);
@@ -240,7 +240,7 @@ impl MeshSnapshot {
             let next = material::all(&self.external_services, view);
             if next != *self.materials {
                 self.materials = Arc::new(next);
-                changes.topics.insert(DependencyTopic::AnyDestination);
+                changes.topics.insert(ConfigDependencyKey::AnyDestination);
             }
         }
         if is_touched(Kind::MeshZoneAddress) {
@@ -248,14 +248,14 @@ impl MeshSnapshot {
             if !same_list(&next, &self.addresses) {
                 self.relays = Arc::new(self.relays.with_addresses(&self.zone, &next));
                 self.addresses = next;
-                changes.topics.insert(DependencyTopic::Everything);
+                changes.topics.insert(ConfigDependencyKey::Everything);
             }
         }
         if is_touched(Kind::MeshOpenTelemetryBackend) {
             let next = self.list(view, Kind::MeshOpenTelemetryBackend, &self.collectors.clone());
             if !same_list(&next, &self.collectors) {
                 self.collectors = next;
-                changes.topics.insert(DependencyTopic::Everything);
+                changes.topics.insert(ConfigDependencyKey::Everything);
             }
         }
         if !Arc::ptr_eq(&self.generators, generators) {
@@ -263,17 +263,17 @@ impl MeshSnapshot {
             self.directory = self
                 .directory
                 .next(&self.zone.clone(), generators.clone(), self.destinations.iter());
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
         self.follow_policies(view, touched, &mut changes);
         if !Arc::ptr_eq(&self.key_sets, &inputs.key_sets) {
             self.key_sets = inputs.key_sets.clone();
             if !self.policies.of(Kind::MeshJWT).is_empty() {
-                changes.topics.insert(DependencyTopic::Everything);
+                changes.topics.insert(ConfigDependencyKey::Everything);
             }
         }
         if std::mem::replace(&mut self.id_tokens, inputs.id_tokens.clone()) != inputs.id_tokens {
-            changes.topics.insert(DependencyTopic::IdTokens);
+            changes.topics.insert(ConfigDependencyKey::IdTokens);
         }
         if [Kind::MeshGateway, Kind::MeshJWT, Kind::Secret].into_iter().any(is_touched) {
             let next = self.gateway_secrets.next(&self.mesh, &self.policies, view);
@@ -286,14 +286,14 @@ impl MeshSnapshot {
                     .filter_map(|gateway| workload_of(gateway));
                 changes
                     .topics
-                    .extend(workloads.map(|workload| DependencyTopic::Policies(workload.into())));
+                    .extend(workloads.map(|workload| ConfigDependencyKey::Policies(workload.into())));
             }
         }
         let of_identities = [Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
         if of_identities.into_iter().any(is_touched) || !Arc::ptr_eq(&self.given, &inputs.given) {
             self.follow_identities(inputs, view, &mut changes);
         }
-        if changes.identities || changes.topics.contains(&DependencyTopic::Egresses) {
+        if changes.identities || changes.topics.contains(&ConfigDependencyKey::Egresses) {
             self.egresses = Arc::new(self.egresses.identified(&self.zone.clone(), &self.identities));
         }
         changes
@@ -305,21 +305,21 @@ impl MeshSnapshot {
         if !changes.topics.is_empty() {
             self.endpoint_log.push(std::mem::take(&mut self.as_of), changes);
         }
-        if !changes.topics.iter().all(DependencyTopic::is_of_proxies) {
+        if !changes.topics.iter().all(ConfigDependencyKey::is_of_proxies) {
             self.surroundings_as_of = Arc::default();
         }
     }
 
     /// Returns the marker for the current version of one part of the mesh. Compare two markers to learn whether that part has changed.
-    pub fn stamp(&self, topic: &DependencyTopic) -> VersionStamp {
+    pub fn stamp(&self, topic: &ConfigDependencyKey) -> MeshPartVersion {
         self.stamps.get(topic)
     }
 
     /// Returns the changes for the deletion of the whole mesh.
     pub(super) fn gone(&self) -> MeshChanges {
-        let dataplanes = self.dataplanes.keys().cloned().map(DependencyTopic::Dataplane);
+        let dataplanes = self.dataplanes.keys().cloned().map(ConfigDependencyKey::Dataplane);
         MeshChanges {
-            topics: dataplanes.chain([DependencyTopic::Everything]).collect(),
+            topics: dataplanes.chain([ConfigDependencyKey::Everything]).collect(),
             services: self.by_workload.keys().chain(self.services.keys()).cloned().collect(),
             identities: true,
         }
@@ -394,7 +394,7 @@ impl MeshSnapshot {
         let Some(name) = both().next().map(|dataplane| dataplane.resource.name().to_owned()) else {
             return;
         };
-        changes.topics.insert(DependencyTopic::Dataplane(name.as_str().into()));
+        changes.topics.insert(ConfigDependencyKey::Dataplane(name.as_str().into()));
         let is_ingress = after.as_ref().is_some_and(|dataplane| dataplane.spec.zone_listeners().0);
         if is_ingress != self.ingresses.contains(name.as_str()) {
             let ingresses = Arc::make_mut(&mut self.ingresses);
@@ -406,8 +406,8 @@ impl MeshSnapshot {
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
         let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
         if takes_traffic {
-            changes.topics.insert(DependencyTopic::AnyEndpoint);
-            changes.topics.extend(services.iter().cloned().map(DependencyTopic::Behind));
+            changes.topics.insert(ConfigDependencyKey::AnyEndpoint);
+            changes.topics.extend(services.iter().cloned().map(ConfigDependencyKey::Behind));
         }
         changes.services.extend(services);
         let address = after.as_ref().map(|dataplane| &dataplane.spec.networking.address);
@@ -461,10 +461,12 @@ impl MeshSnapshot {
                 };
                 let changed = names.iter().flat_map(both).flatten();
                 changed
-                    .map(|policy| Some(DependencyTopic::Policies(workload_of(&policy)?.into())))
+                    .map(|policy| Some(ConfigDependencyKey::Policies(workload_of(&policy)?.into())))
                     .collect::<Option<Vec<_>>>()
             });
-            changes.topics.extend(topics.unwrap_or_else(|| vec![DependencyTopic::Everything]));
+            changes
+                .topics
+                .extend(topics.unwrap_or_else(|| vec![ConfigDependencyKey::Everything]));
         }
     }
 
@@ -477,7 +479,7 @@ impl MeshSnapshot {
             self.trusts = trusts;
         }
         let mut identities = self.list(view, Kind::MeshIdentity, &self.identities.clone()).to_vec();
-        let around = AuthorityInputs {
+        let around = IdentityCaInputs {
             zone: &self.zone.clone(),
             view,
             given: &self.given,
@@ -487,7 +489,7 @@ impl MeshSnapshot {
         let mut authorities = BTreeMap::new();
         for identity in &mut identities {
             let was = self.authorities.get(&identity.resource.key);
-            let next = ResolvedAuthority::next(identity, &around, was);
+            let next = ResolvedIdentityCa::next(identity, &around, was);
             if was.is_some_and(|was| !was.authority.same(&next.authority)) {
                 *identity = Arc::new(ParsedResource::clone(identity));
             }
@@ -500,7 +502,7 @@ impl MeshSnapshot {
         }
         if changed {
             changes.identities = true;
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
     }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 use ursa_model::{Kind, Kri, labels};
 use ursa_policy::{DestinationIndex, ParsedPolicy, PolicyIndex};
 
-use crate::changes::DependencyTopic;
+use crate::changes::ConfigDependencyKey;
 
 /// The services that a permission may apply to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,10 +56,10 @@ impl PermittedTargets {
     }
 
     /// Returns a change topic for each caller SPIFFE ID whose permitted services differ between `self` and `other`.
-    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = DependencyTopic> + 'a {
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = ConfigDependencyKey> + 'a {
         let ids = self.0.keys().chain(other.0.keys());
         let changed = ids.filter(|id| self.0.get(*id) != other.0.get(*id));
-        changed.map(|id| DependencyTopic::Permitted(id.as_str().into()))
+        changed.map(|id| ConfigDependencyKey::Permitted(id.as_str().into()))
     }
 }
 

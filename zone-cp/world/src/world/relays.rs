@@ -19,7 +19,7 @@ use ursa_policy::{ParsedResource, identity::selecting};
 use super::MeshSnapshot;
 use crate::{
     addresses::IpAndPort,
-    changes::{DependencyTopic, MeshChanges},
+    changes::{ConfigDependencyKey, MeshChanges},
     identity,
     phase::ProxyPhase,
 };
@@ -30,7 +30,7 @@ pub const FORWARD_PORTS: std::ops::Range<u16> = 10_100..11_000;
 
 /// An index of the zones that are reachable only through a relay (hidden zones), and of this zone's ingresses that carry relay tunnels.
 #[derive(Clone, Debug, Default)]
-pub struct RelayIndex {
+pub struct ZoneRelayIndex {
     /// Maps each zone that is reachable only through a relay to the name of its relay zone. It lists only zones that have published an
     /// address.
     by_zone: BTreeMap<String, String>,
@@ -41,7 +41,7 @@ pub struct RelayIndex {
     pub forward_ports: BTreeMap<(String, u32), u16>,
 }
 
-impl RelayIndex {
+impl ZoneRelayIndex {
     /// Returns the name of the relay zone through which `zone` is called, or `None` if `zone` is called directly.
     pub fn relay_of(&self, zone: &str) -> Option<&str> {
         self.by_zone.get(zone).map(String::as_str)
@@ -128,10 +128,10 @@ impl MeshSnapshot {
     ) {
         let Some(relays) = self.relays.change(before, after) else { return };
         self.relays = Arc::new(relays.with_addresses(&self.zone, &self.addresses));
-        changes.topics.insert(DependencyTopic::Ingresses(self.zone.clone()));
+        changes.topics.insert(ConfigDependencyKey::Ingresses(self.zone.clone()));
         if before.into_iter().chain(after).any(|ingress| uses_proxy(ingress)) {
             self.addresses = self.addresses.iter().cloned().collect();
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
     }
 

@@ -12,7 +12,7 @@ use envoy_types::pb::envoy::config::{core::v3::Metadata, listener::v3::Listener}
 use prost::Message;
 
 use crate::{
-    guards::{GuardVersions, NarrowedChains},
+    guards::{GuardVersions, RestrictedFilterChains},
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
@@ -24,7 +24,7 @@ const MARK: &str = "ursa.closing";
 pub(super) struct Closing {
     /// The last version of each guard that the client may have.
     guards: GuardVersions,
-    marked: NarrowedChains,
+    marked: RestrictedFilterChains,
 }
 
 impl Closing {

@@ -10,7 +10,7 @@ use crate::snapshot::{ProxySnapshot, XdsName, XdsType};
 
 /// The reason why a client does not run its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PendingReason {
+pub enum ConfigPendingReason {
     /// There is no snapshot yet.
     Snapshot,
     /// The client has neither accepted nor rejected a response of this type.
@@ -32,29 +32,29 @@ impl AdsStateMachine {
     }
 
     /// Returns what keeps the client from running its newest snapshot, or `None` if it runs all of it.
-    pub fn pending(&self) -> Option<PendingReason> {
+    pub fn pending(&self) -> Option<ConfigPendingReason> {
         let Some(snapshot) = &self.snapshot else {
-            return Some(PendingReason::Snapshot);
+            return Some(ConfigPendingReason::Snapshot);
         };
         if let Some((kind, _)) = self.types.iter().find(|(_, state)| state.in_flight.is_some()) {
-            return Some(PendingReason::Answer(*kind));
+            return Some(ConfigPendingReason::Answer(*kind));
         }
         if self.refuses() || self.runs_fallback() {
-            return Some(PendingReason::Refusal);
+            return Some(ConfigPendingReason::Refusal);
         }
         let mut wildcards = [XdsType::Cluster, XdsType::Listener].into_iter();
         if let Some(kind) = wildcards.find(|kind| !self.types[kind].subscribed) {
-            return Some(PendingReason::Subscription(kind));
+            return Some(ConfigPendingReason::Subscription(kind));
         }
         if !self.runs_all() {
             let unasked = self.types[&XdsType::Endpoint].untold(snapshot.of(XdsType::Endpoint)).next();
             return Some(
                 unasked
                     .cloned()
-                    .map_or(PendingReason::Subscription(XdsType::Endpoint), PendingReason::Endpoints),
+                    .map_or(ConfigPendingReason::Subscription(XdsType::Endpoint), ConfigPendingReason::Endpoints),
             );
         }
-        self.absent_routes(snapshot).cloned().map(PendingReason::Routes)
+        self.absent_routes(snapshot).cloned().map(ConfigPendingReason::Routes)
     }
 
     /// Whether the client will run the newest snapshot as soon as it accepts the endpoints that it was sent. The tables of an ingress may be

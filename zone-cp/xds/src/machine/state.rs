@@ -6,14 +6,14 @@ use std::{
     sync::Arc,
 };
 
-use super::super::{relative::Relative, response::SentVersions};
+use super::super::{relative::Relative, response::SentXdsVersions};
 use crate::snapshot::{SharedResourceDiff, XdsName, XdsResourceBatch, XdsResourceSet, XdsType};
 
 /// A response that the client has not yet ACKed or NACKed.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) nonce: String,
-    pub(super) sent: Arc<SentVersions>,
+    pub(super) sent: Arc<SentXdsVersions>,
 }
 
 /// The subscriptions, known versions and rejections of one resource type on one stream.
@@ -63,7 +63,7 @@ impl TypeState {
     /// The resources of a NACKed response are resent in smaller groups. The resources that the error message does not name form the first
     /// group. Each resource that the message names is then sent in its own response. If the message names none or all of the resources,
     /// they are split into two halves. The groups always shrink, so the search ends.
-    pub(super) fn refuse(&mut self, kind: XdsType, sent: &SentVersions, message: &str) {
+    pub(super) fn refuse(&mut self, kind: XdsType, sent: &SentXdsVersions, message: &str) {
         let resources: Vec<(XdsName, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
         for (name, _) in &resources {
             // After a NACK, the client's version of the resource is unknown: it may have the new version, an older version, or none.

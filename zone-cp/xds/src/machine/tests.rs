@@ -129,19 +129,19 @@ fn response(machine: &mut AdsStateMachine, event: AdsEvent) -> Box<AdsResponse> 
 #[test]
 fn client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
     let mut machine = AdsStateMachine::new();
-    assert_eq!(machine.pending(), Some(PendingReason::Snapshot));
+    assert_eq!(machine.pending(), Some(ConfigPendingReason::Snapshot));
     machine.handle(AdsEvent::Snapshot(snapshot(["1"; 6])));
     accept(&mut machine, ask(XdsType::Cluster, 0));
-    assert_eq!(machine.pending(), Some(PendingReason::Subscription(XdsType::Listener)));
+    assert_eq!(machine.pending(), Some(ConfigPendingReason::Subscription(XdsType::Listener)));
     machine.handle(ask(XdsType::Listener, 0));
-    assert!(matches!(machine.pending(), Some(PendingReason::Endpoints(_))));
+    assert!(matches!(machine.pending(), Some(ConfigPendingReason::Endpoints(_))));
     accept(&mut machine, ask(XdsType::Endpoint, 100));
     assert_eq!(machine.pending(), None);
 
     let routes = response(&mut machine, ask(XdsType::Route, 101));
-    assert_eq!(machine.pending(), Some(PendingReason::Answer(XdsType::Route)));
+    assert_eq!(machine.pending(), Some(ConfigPendingReason::Answer(XdsType::Route)));
     machine.handle(answer(XdsType::Route, &routes));
-    assert_eq!(machine.pending(), Some(PendingReason::Routes("100".into())));
+    assert_eq!(machine.pending(), Some(ConfigPendingReason::Routes("100".into())));
     machine.handle(AdsEvent::Request(DeltaDiscoveryRequest {
         type_url: XdsType::Route.type_url().into(),
         resource_names_unsubscribe: vec!["100".to_owned()],

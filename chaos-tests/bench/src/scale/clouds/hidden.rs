@@ -9,7 +9,7 @@ use ursa_harness::clouds::{TestMesh, until};
 use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::report::{MeasurementBound, ScenarioReport, milliseconds};
-use ursa_test_kit::links::LinkProfile;
+use ursa_test_kit::links::NetworkLinkProfile;
 use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol};
 
 use super::{BESIDE_DOWNLOADS, OVERHEAD, Results, SETTLE, SMALL_CALLS, succeeded, time_downloads, warm_call};
@@ -32,7 +32,7 @@ pub(super) async fn measure(clouds: &mut TestMesh, direct: &Direct, report: &mut
     clouds.start_zone("hub", port::KDS, &[]).await?;
     clouds.start_ingress_in("hub", 2, &[]).await?;
     let nat = clouds.network.add_nat(&[&clouds.west], Duration::from_secs(350));
-    let (link, round_trip) = (LinkProfile::new(direct.round_trip), direct.round_trip);
+    let (link, round_trip) = (NetworkLinkProfile::new(direct.round_trip), direct.round_trip);
     let set_link = |clouds: &TestMesh, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
     set_link(clouds, link);
     clouds.start_ingress_in("west", 3, &["--relay", "hub"]).await?;

@@ -27,7 +27,7 @@ use ursa_harness::times::DurationHistogram;
 use self::figures::Figures;
 use super::earlier::judge_ratio;
 use super::process::{IDENTITY, MESH, identity};
-use super::sidecar::{SharedSidecarState, SimulatedSidecar};
+use super::sidecar::{SimulatedSidecar, SimulatedSidecarContext};
 use super::topology::{dataplane, service_name};
 use crate::store::usage::{ProcessUsage, cpu_above_idle, own_memory, proportional};
 
@@ -258,7 +258,7 @@ impl Planes {
     async fn sidecars(&self, proxies: usize) -> anyhow::Result<Vec<Arc<SimulatedSidecar>>> {
         let mut all = Vec::new();
         for zone in &self.zones {
-            let shared = Arc::new(SharedSidecarState::at(zone.server, &zone.trust, Some(zone.ca.clone()))?);
+            let shared = Arc::new(SimulatedSidecarContext::at(zone.server, &zone.trust, Some(zone.ca.clone()))?);
             for n in 0..proxies {
                 let (name, next) = (format!("dp-{n}"), (n + 1) % proxies);
                 let claims = json!({"mesh": MESH, "name": name, "workload": service_name(n), "validFor": "24h"});

@@ -26,7 +26,7 @@ use super::ingress::{MEMORY, pass_on};
 use super::{KIB, LIMIT, STEP, address, is_at_rest, pod, store_pods};
 use crate::scale::calls::path::CallPath;
 use crate::scale::process::{BenchControlPlane, MESH, put};
-use crate::scale::sidecar::{SharedSidecarState, SimulatedSidecar};
+use crate::scale::sidecar::{SimulatedSidecar, SimulatedSidecarContext};
 use crate::scale::topology::dataplane;
 use crate::scale::traffic::caller::pids;
 use crate::store::usage::{exact_cpu_s, own_memory};
@@ -44,7 +44,7 @@ const RATIO: MeasurementBound = MeasurementBound::strict(3.0);
 
 /// Options of the storm.
 #[derive(Clone, Debug)]
-pub struct StormBenchOptions {
+pub struct DeployStormBenchOptions {
     /// The Envoy binary.
     pub envoy: PathBuf,
     /// Number of services in the large zone. Each has two lasting Pods.
@@ -59,7 +59,7 @@ pub struct StormBenchOptions {
 ///
 /// # Errors
 /// If a program does not start, a change does not arrive, or a call fails.
-pub async fn run(options: &StormBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
+pub async fn run(options: &DeployStormBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
     let mut p99 = [0.0; 2];
     for ((services, last), p99) in [(FEW, 21), (options.services, 31)].into_iter().zip(&mut p99) {
         report.step(&format!(
@@ -70,7 +70,7 @@ pub async fn run(options: &StormBenchOptions, bin: &Path, data: &Path, report: &
         let path = Box::pin(CallPath::start(bin, &data, &options.envoy, ip, None)).await?;
         *p99 = Box::pin(measure(
             &path,
-            &StormBenchOptions {
+            &DeployStormBenchOptions {
                 services,
                 ..options.clone()
             },
@@ -93,7 +93,7 @@ async fn watch(zone_cp: &BenchControlPlane, service: usize, tasks: &mut JoinSet<
     let claims = json!({"mesh": MESH, "name": name, "workload": "watchers", "validFor": "24h"});
     let token = zone_cp.api().issue("dataplane", &claims).await?;
     let sidecar = Arc::new(SimulatedSidecar::new(
-        Arc::new(SharedSidecarState::new(zone_cp)?),
+        Arc::new(SimulatedSidecarContext::new(zone_cp)?),
         name,
         token,
         own.to_string(),
@@ -109,7 +109,7 @@ async fn watch(zone_cp: &BenchControlPlane, service: usize, tasks: &mut JoinSet<
 }
 
 /// Runs the storm in one zone. Returns the p99 in milliseconds.
-async fn measure(path: &CallPath, options: &StormBenchOptions, report: &mut ScenarioReport) -> anyhow::Result<f64> {
+async fn measure(path: &CallPath, options: &DeployStormBenchOptions, report: &mut ScenarioReport) -> anyhow::Result<f64> {
     let (west, services, mut tasks) = (&path.west, options.services, JoinSet::new());
     for pod in [0, services, 2 * services] {
         let stand_in = pass_on(
@@ -184,7 +184,7 @@ async fn call(path: &CallPath, count: &mut usize) -> anyhow::Result<()> {
 /// Lets one Pod a second come and go. With `callers`, the Pods belong to the service `number`, and it returns the second and the time of each change.
 async fn deploy(
     zone_cp: &BenchControlPlane,
-    options: &StormBenchOptions,
+    options: &DeployStormBenchOptions,
     number: usize,
     callers: Option<&[Arc<SimulatedSidecar>; 2]>,
 ) -> anyhow::Result<Vec<(usize, Duration)>> {

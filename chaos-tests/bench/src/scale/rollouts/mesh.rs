@@ -13,7 +13,7 @@ use ursa_harness::mesh::{START_TIMEOUT, describe, echo_reply};
 use ursa_harness::processes::{PollOutcome, ProcessSpec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{LoadGenerator, LoadPlan};
-use ursa_test_kit::workloads::{CallSpec, ServerFault, SteadyCalls, WorkloadClient, WorkloadProtocol, WorkloadServer};
+use ursa_test_kit::workloads::{CallSpec, PeriodicCallsHandle, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 use crate::scale::federation::MultiZoneDeployment;
 use crate::scale::process::{BenchControlPlane, put};
@@ -203,7 +203,7 @@ impl RolloutBenchMesh {
     }
 
     /// Starts the traffic to the gRPC and TCP services. Each TCP call opens a connection, unless `is_pooled`.
-    pub async fn other_load(&self, is_pooled: bool) -> Vec<SteadyCalls> {
+    pub async fn other_load(&self, is_pooled: bool) -> Vec<PeriodicCallsHandle> {
         let mut loads = Vec::new();
         for (address, protocol) in self.outbounds().filter(|(_, protocol)| *protocol != WorkloadProtocol::Http1) {
             let caller = WorkloadClient::start(protocol, address).await.without_record();

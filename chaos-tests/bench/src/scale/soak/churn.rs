@@ -16,7 +16,7 @@ use ursa_harness::processes::wait::RateSchedule;
 
 use crate::scale::calls::path::CallPath;
 use crate::scale::process::{BenchControlPlane, MESH, put, put_timeout};
-use crate::scale::sidecar::{SharedSidecarState, SimulatedSidecar, TrafficReportControl};
+use crate::scale::sidecar::{SimulatedSidecar, SimulatedSidecarContext, TrafficReportControl};
 use crate::scale::topology::{MAX_PROXIES, dataplane, service_name};
 
 /// The zone of the Pods. It has the real ingress.
@@ -38,7 +38,7 @@ const RARE: usize = 50;
 pub(super) struct Churn<'a> {
     global: &'a TestHttpClient,
     zone_cp: &'a BenchControlPlane,
-    shared: Arc<SharedSidecarState>,
+    shared: Arc<SimulatedSidecarContext>,
     reports: Arc<TrafficReportControl>,
 }
 
@@ -63,7 +63,7 @@ impl<'a> Churn<'a> {
         Ok(Self {
             global: path.federation.global.api(),
             zone_cp,
-            shared: Arc::new(SharedSidecarState::new(zone_cp)?),
+            shared: Arc::new(SimulatedSidecarContext::new(zone_cp)?),
             reports: Arc::default(),
         })
     }

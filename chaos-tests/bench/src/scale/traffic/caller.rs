@@ -26,7 +26,7 @@ pub const NAME: &str = "caller";
 /// A real sidecar that calls many services, and a client for each service. The sidecar stops when the [`BenchControlPlane`] of its zone is
 /// dropped.
 #[derive(Debug)]
-pub struct CallingSidecar {
+pub struct TrafficBenchSidecar {
     /// A client for each service.
     outbounds: Vec<TestHttpClient>,
     /// Calls that were made.
@@ -49,7 +49,7 @@ pub struct SidecarUsage {
     pub resident: [u64; 2],
 }
 
-impl CallingSidecar {
+impl TrafficBenchSidecar {
     /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar itself belongs to an
     /// additional service, whose number is `services`. Returns once the sidecar has a listener for each service.
     ///

@@ -15,7 +15,7 @@ use ursa_harness::processes::{PollOutcome, wait_through};
 use ursa_harness::report::{MeasurementBound, ScenarioReport, TimingRow};
 use ursa_harness::times::DurationHistogram;
 
-use super::caller::{CallingSidecar, SidecarUsage};
+use super::caller::{SidecarUsage, TrafficBenchSidecar};
 use super::{TrafficBenchOptions, counted};
 use crate::scale::federation::MultiZoneDeployment;
 use crate::scale::process::{BenchControlPlane, MESH, put};
@@ -60,7 +60,7 @@ pub async fn run(
     let mut start = async |name: &str, enabled: bool| {
         let zone_cp = federation.zone(name, json!({"traffic": {"enabled": enabled}})).await?;
         zone_cp.wait_for_mesh().await?;
-        let caller = Box::pin(CallingSidecar::start(&zone_cp, name, services + SAMPLES, bin, &options.envoy)).await?;
+        let caller = Box::pin(TrafficBenchSidecar::start(&zone_cp, name, services + SAMPLES, bin, &options.envoy)).await?;
         anyhow::Ok((zone_cp, caller))
     };
     let ((zone_cp, on), (_other, off)) = (start("on", true).await?, start("off", false).await?);
@@ -126,7 +126,7 @@ fn tell_cost(
 /// Measures how long a single call takes to appear in the statistics. The test calls go to the services numbered `first` and higher, which
 /// get no other calls.
 async fn soon(
-    caller: &CallingSidecar,
+    caller: &TrafficBenchSidecar,
     first: usize,
     zone: &TestHttpClient,
     global: &TestHttpClient,
@@ -157,7 +157,7 @@ async fn soon(
 
 /// Makes calls for `time`, restarts the zone control plane halfway, and checks that the calls were counted.
 async fn count(
-    caller: &CallingSidecar,
+    caller: &TrafficBenchSidecar,
     services: usize,
     zone_cp: &BenchControlPlane,
     time: Duration,

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use ursa_simulation::children::SeedBatch;
-use ursa_simulation::recorder::RunCounters;
+use ursa_simulation::children::SimulationBatch;
+use ursa_simulation::recorder::SimulationCounters;
 use ursa_simulation::run::{self, SimulationOptions, SimulationReport};
 
 /// The real store on simulated time, network and disks.
@@ -175,10 +175,10 @@ fn seeds(args: &Seeds) -> bool {
 }
 
 /// Builds the batch that runs one simulation for each random seed in `seeds`, each in a child process of this program.
-fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: usize, defect: Option<String>) -> Option<SeedBatch> {
+fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: usize, defect: Option<String>) -> Option<SimulationBatch> {
     let processors = || std::thread::available_parallelism().ok().map(Into::into);
     let program = std::env::current_exe().inspect_err(|error| eprintln!("cannot tell where this program is: {error}"));
-    Some(SeedBatch {
+    Some(SimulationBatch {
         program: program.ok()?,
         seeds,
         jobs: jobs.or_else(processors).unwrap_or(1),
@@ -225,9 +225,9 @@ fn defects(args: &Defects) -> bool {
 /// Returns the lowest random seed whose simulation fails with the deliberate defect and passes without it. Also returns the first oracle
 /// that reported the failure. A seed whose run crashed or hung is returned only if no oracle caught the defect, because a crash says
 /// nothing about the store's behaviour.
-fn caught(batch: &SeedBatch) -> Option<(u64, String)> {
+fn caught(batch: &SimulationBatch) -> Option<(u64, String)> {
     let sound = |seed: u64| {
-        SeedBatch {
+        SimulationBatch {
             defect: None,
             ..batch.clone()
         }
@@ -298,7 +298,7 @@ struct Totals {
     seeds: u64,
     events: u64,
     simulated: Duration,
-    done: RunCounters,
+    done: SimulationCounters,
     failed: BTreeMap<u64, String>,
 }
 

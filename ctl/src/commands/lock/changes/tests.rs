@@ -35,14 +35,14 @@ fn callee(name: &str) -> CalledServicePort {
     }
 }
 
-fn surveyed(name: &str) -> SurveyedPort {
-    SurveyedPort {
+fn surveyed(name: &str) -> NamespaceSurveyPort {
+    NamespaceSurveyPort {
         port: callee(name),
         number: 443,
         workload: name.to_owned(),
         follows: vec![callee(name)],
         permissive: Some(port(SHOP, name).resource),
-        ..SurveyedPort::default()
+        ..NamespaceSurveyPort::default()
     }
 }
 
@@ -61,7 +61,7 @@ struct Case {
     stored: Vec<Value>,
     items: Vec<PolicySuggestion>,
     outside: Vec<PolicySuggestion>,
-    ports: Vec<SurveyedPort>,
+    ports: Vec<NamespaceSurveyPort>,
     inventory: Inventory,
     is_strict: bool,
 }
@@ -162,7 +162,7 @@ fn lock_names_every_port_and_every_idle_workload() {
         ("metrics", &[], &["store", "alias"]),
         ("debug", &[], &["store", "hook"]),
     ] {
-        case.ports.push(SurveyedPort {
+        case.ports.push(NamespaceSurveyPort {
             follows: follows.iter().map(|name| callee(name)).collect(),
             service_ports: service_ports.iter().map(|name| callee(name)).collect(),
             is_allowed: name == "green",

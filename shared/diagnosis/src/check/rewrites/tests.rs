@@ -3,7 +3,7 @@
 use serde_json::json;
 use ursa_model::Labels;
 use ursa_state::{
-    Changeset, ControlPlaneRole, ObservedView, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
+    Changeset, ControlPlaneRole, ObservedStateView, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp, WritePrecondition,
 };
 
 use super::*;
@@ -33,7 +33,7 @@ fn found(actor: &str, count: u64, pause: u64, ago: u64, ops: impl Fn(u64) -> Vec
     let catalog = ResourceCatalog {
         role: ControlPlaneRole::Zone,
         durable: state.view().clone(),
-        observed: ObservedView::default(),
+        observed: ObservedStateView::default(),
     };
     let findings = findings(&IncidentEvidence::new(catalog, Some("east"), None, Timestamp(NOW)));
     findings.into_iter().map(|finding| finding.message).collect()

@@ -4,7 +4,7 @@
 
 use ursa_traffic::{CallCounts, Reason};
 
-use super::{CallEndpoints, CallFinding, CallStep, EnvoyCounters, ReceivingProxy};
+use super::{CallFinding, CallProxyPair, CallStep, EnvoyCounters, ReceivingProxy};
 
 /// A limit of a proxy, and how Envoy shows that it was hit.
 struct Limit {
@@ -132,7 +132,7 @@ pub(super) fn of_called(end: &ReceivingProxy, growth: &EnvoyCounters) -> Vec<Cal
 }
 
 /// Names the limits that the caller has hit. Its counters run from its start, so `minute`, its calls of the last minute, must confirm them.
-pub(super) fn of_caller(ends: &CallEndpoints, minute: &CallCounts, totals: &EnvoyCounters) -> Vec<CallFinding> {
+pub(super) fn of_caller(ends: &CallProxyPair, minute: &CallCounts, totals: &EnvoyCounters) -> Vec<CallFinding> {
     let finding = |limit: &Limit| {
         let total = match limit.scope {
             "cluster" => ends.backends.iter().map(|port| limit.count(totals, &port.to_string())).sum(),

@@ -18,7 +18,9 @@ use ursa_model::{
 use ursa_policy::{ParsedPolicy, ParsedResource};
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
-use super::{CallerServicePair, MeshState, PairPermissions, Selection, ServiceName, listed, readable_name, split_zone, stored};
+use super::{
+    CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Selection, ServiceName, listed, readable_name, split_zone, stored,
+};
 use crate::{
     evidence,
     why::permission::{is_about, takes_plain_text},
@@ -53,7 +55,7 @@ impl DenialName {
     }
 
     /// Returns the names of the denial's policies that this control plane can delete.
-    pub(super) fn stored(&self, state: &MeshState<'_>) -> BTreeSet<String> {
+    pub(super) fn stored(&self, state: &MeshDiagnosisState<'_>) -> BTreeSet<String> {
         let is_own = |policy: &Resource| (policy.label(ORIGIN) == Some("zone")) == (state.catalog.role == ControlPlaneRole::Zone);
         let all = state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh);
         let own = all
@@ -64,7 +66,7 @@ impl DenialName {
 }
 
 impl CallerServicePair {
-    pub(super) fn deny(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+    pub(super) fn deny(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
         let (caller, ids) = self.identities(state, found)?;
         let (service, selections) = match self.service.is_empty() {
             true => (String::new(), [Selection::default()].into()),
@@ -118,9 +120,9 @@ impl CallerServicePair {
     }
 
     /// Finds the policies of the denial. A caller or a service that no longer exists must be written with its namespace.
-    pub(super) fn lift(&self, state: &MeshState<'_>, found: &mut PairPermissions) -> Result<(), String> {
+    pub(super) fn lift(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
         let (caller, ids) = self
-            .identities(state, &mut PairPermissions::default())
+            .identities(state, &mut CallerServicePermissions::default())
             .unwrap_or_else(|_| (self.caller.clone(), BTreeSet::new()));
         let service = ServiceName::read(state, &self.service).ok();
         let name = DenialName::new(&caller, &service.as_ref().map_or(self.service.clone(), ToString::to_string));
@@ -168,7 +170,7 @@ fn denied(policy: &Arc<Resource>) -> Vec<PermissionMatch> {
 }
 
 /// Returns the names of the policies that deny one of the `ids` at any service.
-fn denying_anywhere(state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+fn denying_anywhere(state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
     let names_it = |entry: &PermissionMatch| {
         entry
             .spiffe_id
@@ -181,7 +183,7 @@ fn denying_anywhere(state: &MeshState<'_>, ids: &BTreeSet<String>) -> BTreeSet<S
 }
 
 /// Whether the `allow` lists let a caller make some of the selected calls, but not all.
-pub(super) fn is_partly_allowed(state: &MeshState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<String>) -> bool {
+pub(super) fn is_partly_allowed(state: &MeshDiagnosisState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<String>) -> bool {
     let (mut allows_some, mut allows_all) = (false, true);
     for selection in selections {
         for rules in selection.rules_by_inbound(state) {
@@ -198,7 +200,7 @@ pub(super) fn is_partly_allowed(state: &MeshState<'_>, selections: &BTreeSet<Sel
 
 /// The callers that a change shuts out of the whole mesh.
 pub(crate) struct ShutOutCallers<'a> {
-    state: MeshState<'a>,
+    state: MeshDiagnosisState<'a>,
     denied: Vec<PermissionMatch>,
 }
 
@@ -211,7 +213,7 @@ impl<'a> ShutOutCallers<'a> {
         };
         let is_denial = |one: &&Arc<Resource>| one.mesh() == mesh && one.label(DENIAL).is_some() && is_for_mesh(one);
         changed.iter().all(is_denial).then(|| Self {
-            state: MeshState::new(catalog, mesh, None, Timestamp::now()),
+            state: MeshDiagnosisState::new(catalog, mesh, None, Timestamp::now()),
             denied: changed.iter().flat_map(|policy| denied(policy)).collect(),
         })
     }

@@ -10,7 +10,7 @@ use ursa_model::{
 };
 use ursa_policy::{ParsedResource, ServiceDestination};
 
-use super::{MeshState, Proxy, Selection, complete, guess, listed, split_zone, title, zones};
+use super::{MeshDiagnosisState, Proxy, Selection, complete, guess, listed, split_zone, title, zones};
 use crate::why::targets::{self, Split};
 
 /// A function that returns the labels which select the given proxies of a service.
@@ -32,7 +32,7 @@ impl fmt::Display for ServiceName<'_> {
     }
 }
 
-fn proxies_of<'a>(state: &'a MeshState<'_>, service: &ParsedResource<MeshService>) -> Vec<&'a Proxy> {
+fn proxies_of<'a>(state: &'a MeshDiagnosisState<'_>, service: &ParsedResource<MeshService>) -> Vec<&'a Proxy> {
     let all = state.proxies.iter().map(Arc::as_ref);
     all.filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
         .collect()
@@ -46,7 +46,7 @@ fn sections(proxies: &[&Proxy], port: &MeshServicePort) -> BTreeSet<String> {
 
 impl<'a> ServiceName<'a> {
     /// Completes a name, or says what is wrong with it.
-    pub(crate) fn read(state: &MeshState<'_>, text: &'a str) -> Result<Self, String> {
+    pub(crate) fn read(state: &MeshDiagnosisState<'_>, text: &'a str) -> Result<Self, String> {
         let (zone, rest) = split_zone(text);
         zones(state, zone)?;
         let (name, port) = rest.rsplit_once(':').map_or((rest, None), |(name, port)| (name, Some(port)));
@@ -63,28 +63,33 @@ impl<'a> ServiceName<'a> {
             .is_none_or(|port| own.port.to_string() == port || (own.name == port && !port.is_empty()))
     }
 
-    fn destinations<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s ServiceDestination> {
+    fn destinations<'s>(&self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = &'s ServiceDestination> {
         state.picture.destinations.iter().filter(|one| title(one.resource()) == self.full)
     }
 
-    fn is_in_zone(&self, state: &MeshState<'_>, service: &ParsedResource<MeshService>) -> bool {
+    fn is_in_zone(&self, state: &MeshDiagnosisState<'_>, service: &ParsedResource<MeshService>) -> bool {
         let own = state.zone(&service.resource);
         self.zone.is_none_or(|zone| zone == own) && state.knows_proxies_of(own)
     }
 
     /// Yields the MeshServices of this name whose proxies are known here.
-    pub(crate) fn services<'s>(&self, state: &'s MeshState<'_>) -> impl Iterator<Item = &'s ParsedResource<MeshService>> {
+    pub(crate) fn services<'s>(&self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = &'s ParsedResource<MeshService>> {
         let members = self.destinations(state).flat_map(ServiceDestination::members).map(Arc::as_ref);
         members.filter(move |one| self.is_in_zone(state, one))
     }
 
     /// Returns what releases before 0.7 have selected for the service.
-    pub(super) fn earlier_selections(&self, state: &MeshState<'_>) -> BTreeSet<Selection> {
+    pub(super) fn earlier_selections(&self, state: &MeshDiagnosisState<'_>) -> BTreeSet<Selection> {
         self.selections(state, &mut BTreeSet::new(), &|service, _| targets::selector_of(service))
     }
 
     /// Returns the proxies that take the service's calls, also by way of its routes.
-    pub(super) fn selections(&self, state: &MeshState<'_>, warnings: &mut BTreeSet<String>, target: Target<'_>) -> BTreeSet<Selection> {
+    pub(super) fn selections(
+        &self,
+        state: &MeshDiagnosisState<'_>,
+        warnings: &mut BTreeSet<String>,
+        target: Target<'_>,
+    ) -> BTreeSet<Selection> {
         let (name, mut selections) = (&self.full, BTreeSet::new());
         let mut add = |mut labels: Labels, section, sni| {
             labels.extend(self.zone.map(|zone| (ZONE.to_owned(), zone.to_owned())));

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     suggest::{PolicySuggestions, UNLOCKED, for_pair, permissions},
     why::{
-        pair::{CallerServicePair, PairPermissions},
+        pair::{CallerServicePair, CallerServicePermissions},
         tests::{FRONTEND, Mesh, NOW, labels, permission},
     },
 };
@@ -67,10 +67,10 @@ fn flow(name: &str, port: &str) -> EdgeTraffic {
 }
 
 fn suggest(mesh: &Mesh, flows: &[EdgeTraffic]) -> PolicySuggestions {
-    permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW), flows)
+    permissions(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), flows)
 }
 
-fn decide(mesh: &Mesh, command: &str) -> Result<PairPermissions, String> {
+fn decide(mesh: &Mesh, command: &str) -> Result<CallerServicePermissions, String> {
     let words = Vec::from_iter(command.split(' '));
     let pair = CallerServicePair {
         caller: words[1].into(),
@@ -78,7 +78,7 @@ fn decide(mesh: &Mesh, command: &str) -> Result<PairPermissions, String> {
         denies: words[0] == "deny",
         ..CallerServicePair::default()
     };
-    for_pair(&pair, &MeshState::new(&mesh.catalog(), "default", None, NOW))
+    for_pair(&pair, &MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW))
 }
 
 fn store(mesh: &mut Mesh, policy: &Value) {
@@ -232,7 +232,7 @@ fn survey_has_every_port_of_an_unlocked_namespace() {
     };
     assert_eq!(states(&mesh), expected([0, 0, 0]));
 
-    let PairPermissions {
+    let CallerServicePermissions {
         items: mut open, warnings, ..
     } = decide(&mesh, "allow outside hook.shop").unwrap();
     assert!(

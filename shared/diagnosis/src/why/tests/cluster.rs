@@ -1,7 +1,7 @@
 //! Tests the diagnosis of calls between the Pods of a Kubernetes cluster.
 
 use super::*;
-use crate::why::CallPrognosis;
+use crate::why::PredictedCallOutcome;
 
 const SHOP: (&str, &str) = ("k8s.kuma.io/namespace", "shop");
 
@@ -58,14 +58,14 @@ fn pod_of_a_headless_service_is_found_by_its_names_and_its_address() {
         assert_eq!(step(&mesh.why("client", name), CallStep::Name).verdict, CheckStatus::Ok, "{name}");
     }
     // A Service outside of the mesh may have this name.
-    assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, CallPrognosis::Unknown);
+    assert_eq!(mesh.why("client", "db-0.db.bank").answer().outcome, PredictedCallOutcome::Unknown);
 }
 
 #[test]
 fn service_outside_of_the_mesh_is_not_taken_for_its_namesake_in_another_namespace() {
     let mesh = cluster(&[("kuma.io/display-name", "web")], json!({}));
     let explanation = mesh.why("client", "http://web.bank");
-    assert_eq!(explanation.answer().outcome, CallPrognosis::Unknown);
+    assert_eq!(explanation.answer().outcome, PredictedCallOutcome::Unknown);
     let advice = &step(&explanation, CallStep::Name).advice;
     assert!(
         advice.starts_with("Did you mean web.shop?") && advice.contains("ServiceDiffers"),

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     LostProxy,
-    unreached::{self, ChangeScope},
-    why::{CallPrognosis, MeshState, after_revocation},
+    unreached::{self, PropagationCheckScope},
+    why::{MeshDiagnosisState, PredictedCallOutcome, after_revocation},
 };
 
 fn works(mesh: &Mesh, caller: &str) -> bool {
@@ -156,7 +156,7 @@ fn lost_caller_may_call_until_it_is_denied_or_its_certificate_expires() {
     let answer = mesh.why("report", "backend").answer();
     let until = Timestamp(NOW.0 + 23 * 3_600_000).rfc3339();
     assert!(
-        answer.outcome == CallPrognosis::Unknown && answer.headline.contains(&until),
+        answer.outcome == PredictedCallOutcome::Unknown && answer.headline.contains(&until),
         "{answer:#?}"
     );
     assert!(answer.steps[0].advice.contains("`ursactl deny report`"));
@@ -179,7 +179,7 @@ fn disconnected_caller_with_a_valid_certificate_may_still_call() {
     mesh.observe(Kind::DataplaneInsight, "frontend-1", Labels::new(), left);
     let answer = mesh.why("frontend", "backend").answer();
     assert!(
-        answer.outcome == CallPrognosis::Unknown && answer.headline.contains("2036-12-01"),
+        answer.outcome == PredictedCallOutcome::Unknown && answer.headline.contains("2036-12-01"),
         "{answer:#?}"
     );
 }
@@ -188,7 +188,7 @@ fn disconnected_caller_with_a_valid_certificate_may_still_call() {
 fn revocation_names_the_expiry_and_the_command_that_stops_the_calls() {
     let mut mesh = Mesh::new();
     let warning = |mesh: &Mesh, holder: &str| {
-        after_revocation(&MeshState::new(&mesh.catalog(), "default", None, NOW), |proxy| {
+        after_revocation(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), |proxy| {
             proxy.workload() == holder
         })
     };
@@ -212,10 +212,10 @@ fn denial_for_the_mesh_waits_for_every_lost_proxy_but_its_caller() {
     mesh.lost.push(other);
     let name = run(&mut mesh, "deny report").unwrap().items[0]["name"].as_str().unwrap().to_owned();
     let answer = serde_json::from_value(json!({"zones": [{"zone": "east"}]})).unwrap();
-    let awaited = |scope: &ChangeScope| unreached::of(&mesh.catalog(), &answer, &mesh.lost, scope)["east"].names.clone();
+    let awaited = |scope: &PropagationCheckScope| unreached::of(&mesh.catalog(), &answer, &mesh.lost, scope)["east"].names.clone();
     let denial = BTreeSet::from([key(Kind::MeshTrafficPermission, &name)]);
-    assert_eq!(awaited(&ChangeScope::Resources(denial)), ["db-1"]);
-    assert_eq!(awaited(&ChangeScope::All), ["report-1", "db-1"]);
+    assert_eq!(awaited(&PropagationCheckScope::Resources(denial)), ["db-1"]);
+    assert_eq!(awaited(&PropagationCheckScope::All), ["report-1", "db-1"]);
 }
 
 #[test]

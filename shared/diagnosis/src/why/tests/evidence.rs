@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     IncidentEvidence,
     why::{
-        CallEndpoints, CallPrognosis, ExplanationBody,
+        CallProxyPair, ExplanationBody, PredictedCallOutcome,
         counters::{EnvoyCounters, EnvoyCountersResult, refusals},
     },
 };
@@ -28,15 +28,21 @@ fn why_does_not_predict_success_while_most_calls_fail() {
     let mesh = Mesh::new();
     let (error, denial, missing) = (Reason::GrpcStatus(13), Reason::Status(403), Reason::Status(404));
     for (service, reason, minute, latest, outcome) in [
-        ("backend", error, (83, 78), (20, 20), CallPrognosis::Fails),
-        ("backend", error, (600, 60), (100, 60), CallPrognosis::Fails),
-        ("backend", error, (83, 60), (20, 0), CallPrognosis::Works),
-        ("backend", error, (83, 78), (0, 0), CallPrognosis::MayFail),
-        ("backend", error, (1, 1), (1, 1), CallPrognosis::MayFail),
-        ("backend", error, (600, 3), (100, 1), CallPrognosis::Works),
-        ("backend", denial, (83, 78), (20, 20), CallPrognosis::Fails),
-        ("http://backend:8080/open", denial, (83, 78), (20, 20), CallPrognosis::MayFail),
-        ("backend", missing, (83, 78), (20, 20), CallPrognosis::MayFail),
+        ("backend", error, (83, 78), (20, 20), PredictedCallOutcome::Fails),
+        ("backend", error, (600, 60), (100, 60), PredictedCallOutcome::Fails),
+        ("backend", error, (83, 60), (20, 0), PredictedCallOutcome::Works),
+        ("backend", error, (83, 78), (0, 0), PredictedCallOutcome::MayFail),
+        ("backend", error, (1, 1), (1, 1), PredictedCallOutcome::MayFail),
+        ("backend", error, (600, 3), (100, 1), PredictedCallOutcome::Works),
+        ("backend", denial, (83, 78), (20, 20), PredictedCallOutcome::Fails),
+        (
+            "http://backend:8080/open",
+            denial,
+            (83, 78),
+            (20, 20),
+            PredictedCallOutcome::MayFail,
+        ),
+        ("backend", missing, (83, 78), (20, 20), PredictedCallOutcome::MayFail),
     ] {
         let ends = mesh.why("frontend", service).ends.unwrap();
         let window = |(calls, bad)| TrafficWindow {
@@ -51,7 +57,7 @@ fn why_does_not_predict_success_while_most_calls_fail() {
         evidence.calls = vec![window(minute)];
         let answer = ExplanationBody::of(crate::call_results::findings(&ends, &evidence, &[window(latest)]));
         assert_eq!(answer.outcome, outcome, "{minute:?} {latest:?}: {answer:#?}");
-        assert_eq!(answer.headline.contains("should work"), outcome == CallPrognosis::Works);
+        assert_eq!(answer.headline.contains("should work"), outcome == PredictedCallOutcome::Works);
     }
 }
 
@@ -60,7 +66,7 @@ fn reading(name: &str, value: u64) -> EnvoyCounters {
     EnvoyCounters::parse(stats.to_string().as_bytes()).unwrap()
 }
 
-fn messages(ends: &CallEndpoints, minute: &CallCounts, caller: &EnvoyCountersResult, called: EnvoyCounters) -> Vec<(CheckStatus, String)> {
+fn messages(ends: &CallProxyPair, minute: &CallCounts, caller: &EnvoyCountersResult, called: EnvoyCounters) -> Vec<(CheckStatus, String)> {
     let found = refusals(ends, minute, caller, Some(&Ok(called))).into_iter();
     found.map(|finding| (finding.verdict, finding.message)).collect()
 }
@@ -219,14 +225,18 @@ fn only_later_successful_calls_override_a_proxy_disconnect() {
 fn mesh_passthrough_decides_calls_to_external_hosts() {
     let mut mesh = Mesh::new();
     let outcome = |mesh: &Mesh, host| mesh.why("frontend", host).answer().outcome;
-    assert_eq!(outcome(&mesh, "api.example.test"), CallPrognosis::Unknown, "it is not redirected");
+    assert_eq!(
+        outcome(&mesh, "api.example.test"),
+        PredictedCallOutcome::Unknown,
+        "it is not redirected"
+    );
     let own = labels("east", &[("kuma.io/workload", "frontend"), ursa_model::proxy_faults::CAPTURES_ALL]);
     mesh.proxy(
         "frontend-1",
         own,
         json!({"address": "192.0.2.2", "transparentProxying": {"redirectPortOutbound": 15001}}),
     );
-    assert_eq!(outcome(&mesh, "https://other.test/"), CallPrognosis::Works);
+    assert_eq!(outcome(&mesh, "https://other.test/"), PredictedCallOutcome::Works);
     let entries = json!([{"type": "Domain", "value": "*.example.test", "port": 443, "protocol": "tls"},
         {"type": "CIDR", "value": "198.51.100.0/25", "port": 5432}]);
     mesh.store(
@@ -236,12 +246,12 @@ fn mesh_passthrough_decides_calls_to_external_hosts() {
         json!({"default": {"appendMatch": entries}}),
     );
     for (host, expected) in [
-        ("https://backend.example.test/", CallPrognosis::Works),
-        ("http://api.example.test:443/", CallPrognosis::Fails),
-        ("https://other.test/", CallPrognosis::Fails),
-        ("198.51.100.7:5432", CallPrognosis::Works),
-        ("198.51.100.200:5432", CallPrognosis::Fails),
-        ("db.example.test:5432", CallPrognosis::Unknown),
+        ("https://backend.example.test/", PredictedCallOutcome::Works),
+        ("http://api.example.test:443/", PredictedCallOutcome::Fails),
+        ("https://other.test/", PredictedCallOutcome::Fails),
+        ("198.51.100.7:5432", PredictedCallOutcome::Works),
+        ("198.51.100.200:5432", PredictedCallOutcome::Fails),
+        ("db.example.test:5432", PredictedCallOutcome::Unknown),
     ] {
         assert_eq!(outcome(&mesh, host), expected, "{host}");
     }

@@ -1,7 +1,7 @@
 //! Tests that the diagnosis follows a call through routes, zones, faults and authorization services, and to what the proxies run.
 
 use super::*;
-use crate::why::{CallPrognosis, request};
+use crate::why::{PredictedCallOutcome, request};
 
 const WEST: [(&str, &str); 2] = [("kuma.io/workload", "backend"), ("kuma.io/zone", "west")];
 
@@ -79,10 +79,10 @@ impl Mesh {
 
     /// Asserts the outcome of a call from `frontend`, and that its headline contains `reason`.
     #[track_caller]
-    fn expect(&self, service: &str, outcome: CallPrognosis, reason: &str) {
+    fn expect(&self, service: &str, outcome: PredictedCallOutcome, reason: &str) {
         let answer = self.why("frontend", service).answer();
         assert!(answer.outcome == outcome && answer.headline.contains(reason), "{answer:#?}");
-        assert_eq!(answer.works, outcome != CallPrognosis::Fails);
+        assert_eq!(answer.works, outcome != PredictedCallOutcome::Fails);
     }
 }
 
@@ -90,23 +90,27 @@ impl Mesh {
 fn call_is_judged_in_the_zones_to_which_a_drain_or_a_failover_moves_it() {
     let mut mesh = Mesh::with_both_zones();
     mesh.shut_west();
-    mesh.expect("all", CallPrognosis::Works, "");
+    mesh.expect("all", PredictedCallOutcome::Works, "");
     mesh.drain("east", 30);
     mesh.expect(
         "all",
-        CallPrognosis::MayFail,
+        PredictedCallOutcome::MayFail,
         "Calls to zone west fail: MeshTrafficPermission shut denies",
     );
     mesh.drain("east", 100);
-    mesh.expect("all", CallPrognosis::Fails, "MeshTrafficPermission shut denies");
-    mesh.expect("backend-east", CallPrognosis::Works, "");
+    mesh.expect("all", PredictedCallOutcome::Fails, "MeshTrafficPermission shut denies");
+    mesh.expect("backend-east", PredictedCallOutcome::Works, "");
     mesh.reports.unreachable.push(("east".into(), "west".into()));
-    mesh.expect("all", CallPrognosis::Works, "");
-    mesh.expect("backend-west", CallPrognosis::Fails, "does not answer the probes of zone east");
+    mesh.expect("all", PredictedCallOutcome::Works, "");
+    mesh.expect(
+        "backend-west",
+        PredictedCallOutcome::Fails,
+        "does not answer the probes of zone east",
+    );
     mesh.reports.unreachable.clear();
     mesh.drain("east", 0);
     mesh.offline("backend-east");
-    mesh.expect("all", CallPrognosis::Fails, "MeshTrafficPermission shut denies");
+    mesh.expect("all", PredictedCallOutcome::Fails, "MeshTrafficPermission shut denies");
 }
 
 #[test]
@@ -119,13 +123,17 @@ fn strategy_decides_which_zones_get_calls() {
     strategy(&mut mesh, json!({"localZone": {}}));
     mesh.drain("east", 100);
     mesh.shut_west();
-    mesh.expect("all", CallPrognosis::Works, "");
+    mesh.expect("all", PredictedCallOutcome::Works, "");
     mesh.offline("backend-east");
-    mesh.expect("all", CallPrognosis::Fails, "MeshLoadBalancingStrategy near excludes zone west");
+    mesh.expect(
+        "all",
+        PredictedCallOutcome::Fails,
+        "MeshLoadBalancingStrategy near excludes zone west",
+    );
     let mut mesh = Mesh::with_both_zones();
     mesh.shut_west();
     strategy(&mut mesh, json!({"disabled": true}));
-    mesh.expect("all", CallPrognosis::MayFail, "Calls to zone west fail");
+    mesh.expect("all", PredictedCallOutcome::MayFail, "Calls to zone west fail");
 }
 
 #[test]
@@ -134,7 +142,7 @@ fn call_is_judged_at_the_backends_of_its_route() {
     mesh.shut_west();
     let prefix = |value: &str| json!([{"path": {"type": "PathPrefix", "value": value}}]);
     let to = |matches: Value, backends: Value| json!([{"matches": matches, "default": {"backendRefs": backends}}]);
-    let mut route = |rules: Value, cases: &[(&str, CallPrognosis, &str)]| {
+    let mut route = |rules: Value, cases: &[(&str, PredictedCallOutcome, &str)]| {
         mesh.route(Kind::MeshHTTPRoute, rules);
         for (path, outcome, reason) in cases {
             mesh.expect(&format!("http://backend:8080{path}"), *outcome, reason);
@@ -143,43 +151,52 @@ fn call_is_judged_at_the_backends_of_its_route() {
     let west = || json!([backend("west", 1)]);
     route(
         to(prefix("/"), west()),
-        &[("", CallPrognosis::Fails, "(MeshHTTPRoute r leads there)")],
+        &[("", PredictedCallOutcome::Fails, "(MeshHTTPRoute r leads there)")],
     );
     let split = json!([backend("east", 9), backend("west", 1)]);
-    route(to(prefix("/"), split), &[("", CallPrognosis::MayFail, "10% of the calls fail")]);
+    route(
+        to(prefix("/"), split),
+        &[("", PredictedCallOutcome::MayFail, "10% of the calls fail")],
+    );
     route(
         to(prefix("/"), json!([backend("north", 1)])),
-        &[("", CallPrognosis::Fails, "status 500")],
+        &[("", PredictedCallOutcome::Fails, "status 500")],
     );
     route(
         to(prefix("/"), json!([backend("east", 0)])),
-        &[("", CallPrognosis::Fails, "status 503")],
+        &[("", PredictedCallOutcome::Fails, "status 503")],
     );
     let by_path = [
-        ("", CallPrognosis::MayFail, "Requests for /v2 fail"),
-        ("/v2", CallPrognosis::Fails, "shut"),
-        ("/a/../%762/b", CallPrognosis::Fails, "shut"),
-        ("/v22", CallPrognosis::Works, ""),
+        ("", PredictedCallOutcome::MayFail, "Requests for /v2 fail"),
+        ("/v2", PredictedCallOutcome::Fails, "shut"),
+        ("/a/../%762/b", PredictedCallOutcome::Fails, "shut"),
+        ("/v22", PredictedCallOutcome::Works, ""),
     ];
     route(to(prefix("/v2"), west()), &by_path);
     let regex = json!([{"path": {"type": "RegularExpression", "value": "/v[0-9]"}}]);
     route(
         to(regex, west()),
-        &[("/v3", CallPrognosis::Fails, ""), ("/v33", CallPrognosis::Works, "")],
+        &[("/v3", PredictedCallOutcome::Fails, ""), ("/v33", PredictedCallOutcome::Works, "")],
     );
     let query = json!([{"queryParams": [{"type": "Exact", "name": "v", "value": "2"}]}]);
     route(
         to(query, west()),
-        &[("/?v=2", CallPrognosis::Fails, ""), ("/?v=1&v=2", CallPrognosis::Works, "")],
+        &[
+            ("/?v=2", PredictedCallOutcome::Fails, ""),
+            ("/?v=1&v=2", PredictedCallOutcome::Works, ""),
+        ],
     );
     let header = json!([{"headers": [{"type": "Exact", "name": "x-canary", "value": "yes"}]}]);
-    route(to(header, west()), &[("/", CallPrognosis::MayFail, "the header x-canary fail")]);
+    route(
+        to(header, west()),
+        &[("/", PredictedCallOutcome::MayFail, "the header x-canary fail")],
+    );
     let redirect = json!([{"type": "RequestRedirect", "requestRedirect": {"hostname": "example.com"}}]);
     let rules = json!([{"matches": prefix("/"), "default": {"filters": redirect}}]);
-    route(rules, &[("/", CallPrognosis::MayFail, "with a redirect (302)")]);
+    route(rules, &[("/", PredictedCallOutcome::MayFail, "with a redirect (302)")]);
     mesh.delete(Kind::MeshHTTPRoute, "r");
     mesh.route(Kind::MeshTCPRoute, json!([{"default": {"backendRefs": west()}}]));
-    mesh.expect("backend", CallPrognosis::Fails, "(MeshTCPRoute r leads there)");
+    mesh.expect("backend", PredictedCallOutcome::Fails, "(MeshTCPRoute r leads there)");
 }
 
 #[test]
@@ -197,20 +214,20 @@ fn permissions_see_the_path_after_normalization_and_rewrites() {
         "/a/%2e%2e/admin",
         "/public/..;/admin",
     ] {
-        mesh.expect(&url(path), CallPrognosis::Fails, "no-admin denies");
+        mesh.expect(&url(path), PredictedCallOutcome::Fails, "no-admin denies");
     }
     for path in ["/;/admin", "/public%2Fa", "/a%00"] {
-        mesh.expect(&url(path), CallPrognosis::Fails, "checks paths, and refuses");
+        mesh.expect(&url(path), PredictedCallOutcome::Fails, "checks paths, and refuses");
     }
-    mesh.expect(&url("/admin/../public"), CallPrognosis::Works, "");
-    mesh.expect(&url("/admin/..;/public"), CallPrognosis::Works, "");
+    mesh.expect(&url("/admin/../public"), PredictedCallOutcome::Works, "");
+    mesh.expect(&url("/admin/..;/public"), PredictedCallOutcome::Works, "");
     let rewrite = |from: &str, to: &str| {
         let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": to});
         json!({"matches": [{"path": {"type": "PathPrefix", "value": from}}], "default": {"filters": [{"type": "URLRewrite", "urlRewrite": {"path": path}}]}})
     };
     mesh.route(Kind::MeshHTTPRoute, json!([rewrite("/admin", "/public"), rewrite("/old", "/")]));
-    mesh.expect(&url("/admin/a"), CallPrognosis::Works, "");
-    mesh.expect(&url("/old/admin"), CallPrognosis::Fails, "at /admin");
+    mesh.expect(&url("/admin/a"), PredictedCallOutcome::Works, "");
+    mesh.expect(&url("/old/admin"), PredictedCallOutcome::Fails, "at /admin");
     assert_eq!(
         ["/a/b/..", "/..", "/a%2", "/%é"].map(request::normalize),
         ["/a/", "/", "/a%2", "/%é"]
@@ -225,15 +242,15 @@ fn injected_faults_and_rate_limits_are_named() {
     mesh.inbound(Kind::MeshFaultInjection, "f", &east, abort(418, 100));
     mesh.expect(
         "all",
-        CallPrognosis::Fails,
+        PredictedCallOutcome::Fails,
         "MeshFaultInjection f answers every request with status 418",
     );
-    mesh.expect("backend-west", CallPrognosis::Works, "");
+    mesh.expect("backend-west", PredictedCallOutcome::Works, "");
     mesh.inbound(Kind::MeshFaultInjection, "f", &east, abort(503, 100));
-    mesh.expect("all", CallPrognosis::MayFail, "a retry may succeed in zone west");
-    mesh.expect("backend-east", CallPrognosis::Fails, "status 503");
+    mesh.expect("all", PredictedCallOutcome::MayFail, "a retry may succeed in zone west");
+    mesh.expect("backend-east", PredictedCallOutcome::Fails, "status 503");
     mesh.inbound(Kind::MeshFaultInjection, "f", &east, abort(500, 20));
-    mesh.expect("backend-east", CallPrognosis::MayFail, "20% of the requests");
+    mesh.expect("backend-east", PredictedCallOutcome::MayFail, "20% of the requests");
     let exempt = json!({"matches": [{"spiffeID": {"type": "Exact", "value": FRONTEND}}], "default": abort(500, 0)});
     mesh.store(
         Kind::MeshFaultInjection,
@@ -241,24 +258,24 @@ fn injected_faults_and_rate_limits_are_named() {
         global(),
         json!({"rules": [{"default": abort(500, 100)}, exempt]}),
     );
-    mesh.expect("backend-east", CallPrognosis::Works, "");
+    mesh.expect("backend-east", PredictedCallOutcome::Works, "");
     let delay = json!({"http": [{"delay": {"value": "2s", "percentage": 100}}]});
     mesh.inbound(Kind::MeshFaultInjection, "f", &east, delay);
-    mesh.expect("backend-east", CallPrognosis::Works, "see the warnings");
+    mesh.expect("backend-east", PredictedCallOutcome::Works, "see the warnings");
     let short = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "1s"}}}]});
     mesh.store(Kind::MeshTimeout, "short", global(), short);
-    mesh.expect("backend-east", CallPrognosis::Fails, "by 2s, and the caller's timeout is 1s");
+    mesh.expect("backend-east", PredictedCallOutcome::Fails, "by 2s, and the caller's timeout is 1s");
     let rate = json!({"http": {"requestRate": {"num": 5, "interval": "10s"}}});
     mesh.inbound(Kind::MeshGlobalRateLimit, "g", &WEST, rate.clone());
     mesh.expect(
         "backend-west",
-        CallPrognosis::MayFail,
+        PredictedCallOutcome::MayFail,
         "Every 10s, MeshGlobalRateLimit g allows 5 requests",
     );
     mesh.inbound(Kind::MeshRateLimit, "l", &WEST, json!({"local": rate}));
     mesh.expect(
         "backend-west",
-        CallPrognosis::MayFail,
+        PredictedCallOutcome::MayFail,
         "MeshRateLimit l allows 5 requests at each proxy",
     );
 }
@@ -267,19 +284,19 @@ fn injected_faults_and_rate_limits_are_named() {
 fn why_also_checks_the_call_to_the_authorization_service() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
-    mesh.expect("backend", CallPrognosis::MayFail, "decide about each request");
+    mesh.expect("backend", PredictedCallOutcome::MayFail, "decide about each request");
     mesh.offline("opa-1");
     mesh.expect(
         "backend",
-        CallPrognosis::Fails,
+        PredictedCallOutcome::Fails,
         "every request gets 503: No proxy of MeshService opa",
     );
     mesh.add_authorizer(true);
     mesh.offline("opa-1");
-    mesh.expect("backend", CallPrognosis::MayFail, "decide about each request");
+    mesh.expect("backend", PredictedCallOutcome::MayFail, "decide about each request");
     mesh.add_authorizer(false);
     mesh.delete(Kind::MeshTrafficPermission, "opa");
-    mesh.expect("backend", CallPrognosis::Fails, "refuses the proxy that asks it");
+    mesh.expect("backend", PredictedCallOutcome::Fails, "refuses the proxy that asks it");
 }
 
 #[test]
@@ -290,13 +307,13 @@ fn proxy_with_stale_config_makes_the_outcome_unknown() {
         mesh.proxy("gate-1", labels("west", &[]), ingress);
         mesh.fall_behind(proxy);
         let reason = format!("{proxy} has not run its newest configuration");
-        mesh.expect("backend-west", CallPrognosis::Unknown, &reason);
+        mesh.expect("backend-west", PredictedCallOutcome::Unknown, &reason);
         mesh.shut_west();
-        mesh.expect("backend-west", CallPrognosis::Unknown, &reason);
+        mesh.expect("backend-west", PredictedCallOutcome::Unknown, &reason);
         let of_own_zone = if proxy == "frontend-1" {
-            CallPrognosis::Unknown
+            PredictedCallOutcome::Unknown
         } else {
-            CallPrognosis::Works
+            PredictedCallOutcome::Works
         };
         mesh.expect("backend-east", of_own_zone, "");
     }

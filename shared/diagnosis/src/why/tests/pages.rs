@@ -1,22 +1,22 @@
 //! Tests what the map draws on a call's way, and which changes a service's charts mark.
 
 use ursa_model::{Resource, relay::RELAY};
-use ursa_traffic::picture::EdgeFigures;
+use ursa_traffic::picture::EdgeTrafficStats;
 
 use super::*;
 use crate::{
-    touching::CalledService,
-    why::{MeshState, ways},
+    touching::ServiceWithProxies,
+    why::{MeshDiagnosisState, ways},
 };
 
 const WEST: &str = "kri_msvc_default_west__backend_";
 
 fn way(mesh: &Mesh, service: &str) -> Value {
-    let edge = EdgeFigures {
+    let edge = EdgeTrafficStats {
         edge: mesh.why("frontend", service).ends.unwrap().edge,
-        ..EdgeFigures::default()
+        ..EdgeTrafficStats::default()
     };
-    let way = ways::of(&MeshState::new(&mesh.catalog(), "default", None, NOW), [&edge].into_iter()).remove(0);
+    let way = ways::of(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), [&edge].into_iter()).remove(0);
     json!([
         way.protocol,
         way.mutual_tls,
@@ -48,7 +48,7 @@ fn call_path_names_relay_egress_authorizer_and_plain_text() {
 
 #[test]
 fn policy_for_another_service_does_not_affect_this_one() {
-    let service = CalledService::find(&Mesh::new().catalog(), &WEST.parse().unwrap()).unwrap();
+    let service = ServiceWithProxies::find(&Mesh::new().catalog(), &WEST.parse().unwrap()).unwrap();
     let touches = |kind, spec: Value| service.is_touched_by(&Resource::unstored(key(kind, "x"), Labels::new(), spec));
     let named = |name| json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}});
     for (name, expected) in [("backend", true), ("cart", false)] {

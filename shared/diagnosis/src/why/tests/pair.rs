@@ -4,12 +4,12 @@ use ursa_model::Resource;
 
 use super::*;
 use crate::why::{
-    MeshState,
-    pair::{CallerServicePair, PairPermissions},
+    MeshDiagnosisState,
+    pair::{CallerServicePair, CallerServicePermissions},
 };
 
 /// Changes the permissions as a command such as `allow frontend backend` does.
-pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, String> {
+pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<CallerServicePermissions, String> {
     let words = Vec::from_iter(command.split(' ').filter(|word| !word.starts_with("--")));
     let pair = CallerServicePair {
         caller: words[1].into(),
@@ -18,7 +18,7 @@ pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<PairPermissions, Str
         lifts: command.contains("--lift"),
         not_running: command.contains("--not-running"),
     };
-    let found = pair.permissions(&MeshState::new(&mesh.catalog(), "default", None, NOW).with_lost(&mesh.lost))?;
+    let found = pair.permissions(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW).with_lost(&mesh.lost))?;
     for name in &found.denial {
         mesh.delete(Kind::MeshTrafficPermission, name);
     }

@@ -12,7 +12,7 @@ use crate::control_plane::sockets::Listener;
 /// Number of consecutive checks at which connections wait and none was accepted, from which an application counts as hung.
 const STALLED_CHECKS: u32 = 5;
 
-/// Why an application takes no connections. The names are those of `ursa_model::proxy_faults::PortFault`.
+/// Why an application takes no connections. The names are those of `ursa_model::proxy_faults::InboundPortFault`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Fault {

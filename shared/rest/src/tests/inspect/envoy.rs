@@ -48,7 +48,7 @@ async fn at_global() -> Server {
     let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080}]}});
     let mut observed = Vec::new();
     for name in ["frontend", "offline"] {
-        observed.push(ObservedChange::Put {
+        observed.push(ObservedStateChange::Put {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
             spec: spec.clone().into(),

@@ -11,21 +11,21 @@ use ursa_model::{
 };
 use ursa_questions::{
     in_effect::LaggingProxy,
-    question::{self, DiagnosticQuery, QueryError, QueryHandler, ReplyFuture},
+    question::{self, DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReplyFuture},
 };
 use ursa_state::{
-    Changeset, ControlPlaneRole, ObservedTier, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
-    observed::ObservedChange,
+    Changeset, ControlPlaneRole, ObservedStateStore, PutOp, RequestId, ResourceCatalog, StoreCommand, StoreState, WriteOp,
+    observed::ObservedStateChange,
 };
 use ursa_traffic::{
     CallCounts, CalledServicePort, CallingWorkload, DegradationReport, TrafficEdge, TrafficQuery, TrafficWindow,
     counts::AttemptCounts,
-    ledger::{EdgeTraffic, ReportCoverage},
+    ledger::{EdgeTraffic, TrafficReportCoverage},
     picture::MissingZone,
 };
 
 use crate::{
-    drain::{DrainDirection, DrainPlan, DrainRecord, DrainRefusal, DrainRequest, DrainSupervisor, ZoneDrain},
+    drain::{DrainDirection, DrainPlan, DrainRecord, DrainRequest, DrainStartError, DrainSupervisor, ZoneDrain},
     tests::mesh::{ZONES, answer, key, put},
 };
 
@@ -34,7 +34,7 @@ const RATE: u64 = 100;
 
 pub(super) struct Zones {
     state: StoreState,
-    observed: ObservedTier,
+    observed: ObservedStateStore,
     seconds: Vec<Vec<(TrafficEdge, CallCounts)>>,
     pub(super) supervisor: DrainSupervisor,
     /// The global control plane has no leader.
@@ -68,7 +68,7 @@ impl Zones {
     pub(super) fn new() -> Self {
         let mut zones = Self {
             state: StoreState::default(),
-            observed: ObservedTier::default(),
+            observed: ObservedStateStore::default(),
             seconds: Vec::new(),
             supervisor: DrainSupervisor::default(),
             is_leaderless: false,
@@ -163,7 +163,7 @@ impl Zones {
         };
         match next {
             Ok(next) => assert!(next.is_none_or(|next| self.apply(vec![next.put(zone, &catalog.durable).unwrap()]))),
-            Err(DrainRefusal::Conflict(why)) => return Err(why),
+            Err(DrainStartError::Conflict(why)) => return Err(why),
             Err(invalid) => panic!("{invalid:?}"),
         }
         Ok(())
@@ -189,7 +189,7 @@ impl Zones {
                 "ursaProgress": {"history": view.history_id().to_string(), "stored": self.stored[zone].0.to_string()},
                 "ursaZoneDrains": !is_older,
             });
-            let insight = ObservedChange::Put {
+            let insight = ObservedStateChange::Put {
                 key: key(Kind::ZoneInsight, zone),
                 labels: Labels::new(),
                 spec: spec.into(),
@@ -271,8 +271,8 @@ impl Zones {
     }
 }
 
-impl QueryHandler for Zones {
-    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for Zones {
+    fn ask(&self, _: &Resource, _: DiagnosticQuery) -> DiagnosticReplyFuture {
         unreachable!("drains ask no proxy")
     }
 
@@ -280,12 +280,15 @@ impl QueryHandler for Zones {
         let of_zone = |zone: &str| {
             let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
             let is_mute = [&self.offline, &self.older, &self.cut_off].iter().any(|zones| zones.contains(zone));
-            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(QueryError::Busy))
+            (
+                zone.to_owned(),
+                answer(zone, lagging).filter(|_| !is_mute).ok_or(DiagnosticQueryError::Busy),
+            )
         };
         Box::pin(std::future::ready(ZONES.map(of_zone).into()))
     }
 
-    fn traffic(&self, query: TrafficQuery) -> question::TrafficFuture {
+    fn traffic(&self, query: TrafficQuery) -> question::ZoneTrafficFuture {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
         let late = if query.ago.is_none() { self.late } else { 0 };
@@ -304,7 +307,7 @@ impl QueryHandler for Zones {
             let flows = edges.map(|(at, (edge, _))| {
                 let mut flow = EdgeTraffic {
                     edge: edge.clone(),
-                    reported: is_exact.then_some(ReportCoverage {
+                    reported: is_exact.then_some(TrafficReportCoverage {
                         seconds: reported.len() as u64,
                         late,
                     }),

@@ -97,10 +97,10 @@ fn appends_wait_while_the_disk_rejects_writes() {
 #[test]
 fn full_disk_is_detected_while_votes_and_purges_still_fit() {
     let disk = SimDisk::new(1);
-    let options = LogOptions {
+    let options = WalOptions {
         segment_bytes: 1 << 20,
         room_bytes: 128 << 10,
-        ..LogOptions::default()
+        ..WalOptions::default()
     };
     let log: WriteAheadLog<Text> =
         WriteAheadLog::open(Arc::new(disk.clone()), Path::new(DIR), options, &DataKeyRing::default(), None).unwrap();

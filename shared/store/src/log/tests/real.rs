@@ -3,18 +3,18 @@ use std::sync::Arc;
 
 use super::{Text, text};
 use crate::disk::{FileSystem, RealDisk};
-use crate::log::{Error, LogFailure, LogOptions, PersistedVote, WriteAheadLog};
+use crate::log::{Error, PersistedVote, WalFailure, WalOptions, WriteAheadLog};
 use crate::seal::DataKeyRing;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_share_syncs_and_all_entries_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn FileSystem> = Arc::new(RealDisk);
-    let options = LogOptions {
+    let options = WalOptions {
         segment_bytes: 64 << 10,
         cache_bytes: 4 << 10,
         room_bytes: 8 << 10,
-        ..LogOptions::default()
+        ..WalOptions::default()
     };
     let log = WriteAheadLog::open(disk.clone(), dir.path(), options, &DataKeyRing::default(), None).unwrap();
     let mut waiting = Vec::new();
@@ -41,6 +41,6 @@ async fn concurrent_writers_share_syncs_and_all_entries_survive_reopening() {
             committed: false
         })
         .await,
-        Err(Error::Failed(LogFailure::Closed))
+        Err(Error::Failed(WalFailure::Closed))
     ));
 }

@@ -263,7 +263,7 @@ fn measure_encryption_cost() {
     for batch in [1_u64, 64] {
         let logs = [("clear", DataKeyRing::default()), ("sealed", ring.clone())].map(|(name, keys)| {
             let path = dir.path().join(format!("{name}{batch}"));
-            let log: WriteAheadLog<Text> = WriteAheadLog::open(Arc::new(RealDisk), &path, LogOptions::default(), &keys, None).unwrap();
+            let log: WriteAheadLog<Text> = WriteAheadLog::open(Arc::new(RealDisk), &path, WalOptions::default(), &keys, None).unwrap();
             (name, log)
         });
         let mut times = [Vec::new(), Vec::new()];

@@ -33,13 +33,13 @@ fn open(disk: &SimDisk) -> KnownPeers {
 async fn member_is_bound_to_its_first_data_folder() {
     let disk = SimDisk::new(1);
     let known = open(&disk);
-    let introduce = |known| Err(PeerRefusal::Introduce { node: 2, known });
+    let introduce = |known| Err(PeerCallRejection::Introduce { node: 2, known });
     assert_eq!(known.meet(2, shown(instance(20, 1, 1), &[])).await, introduce(None));
     known.meet(2, shown(instance(20, 1, 1), &[1])).await.unwrap();
     known.meet(2, shown(instance(20, 1, 1), &[1])).await.unwrap();
-    let other = Err(PeerRefusal::OtherFolder { node: 2 });
+    let other = Err(PeerCallRejection::OtherFolder { node: 2 });
     assert_eq!(known.meet(2, shown(instance(21, 9, 5), &[1, 5])).await, other);
-    // After the member restarts, its new instance id is first rejected with `PeerRefusal::Introduce`.
+    // After the member restarts, its new instance id is first rejected with `PeerCallRejection::Introduce`.
     assert_eq!(known.meet(2, shown(instance(20, 3, 2), &[1])).await, introduce(Some(id(1))));
     known.meet(2, shown(instance(20, 3, 2), &[1, 2])).await.unwrap();
     let known = open(&disk.power_loss());
@@ -56,7 +56,7 @@ async fn full_disk_is_reported_as_a_transient_error() {
     disk.refuse(Some(ErrorKind::StorageFull));
     let refusal = known.meet(2, shown(instance(20, 1, 1), &[1])).await.unwrap_err();
     assert!(
-        refusal.is_transient() && matches!(refusal, PeerRefusal::DiskRefuses { node: 1, .. }),
+        refusal.is_transient() && matches!(refusal, PeerCallRejection::DiskRefuses { node: 1, .. }),
         "{refusal}"
     );
     disk.refuse(None);
@@ -79,7 +79,7 @@ async fn copied_data_folder_is_rejected_however_often_it_starts() {
             .unwrap();
     }
     // Simulate a member that runs on an old copy of its data folder. The copy was made while the process with instance id 2 was running.
-    let copy = Err(PeerRefusal::OlderCopy { node: 2 });
+    let copy = Err(PeerCallRejection::OlderCopy { node: 2 });
     for start in 1..20 {
         assert_eq!(
             known.meet(2, shown(instance(20, start, 77), &[1, 2, 77])).await,
@@ -98,12 +98,15 @@ async fn older_peers_without_instance_ids_are_checked_by_start_count() {
     known.meet(2, old(instance(20, 3, 1))).await.unwrap();
     assert_eq!(
         known.meet(2, old(instance(20, 2, 9))).await,
-        Err(PeerRefusal::OlderCopy { node: 2 })
+        Err(PeerCallRejection::OlderCopy { node: 2 })
     );
-    assert_eq!(known.meet(2, old(instance(20, 3, 9))).await, Err(PeerRefusal::Doubled { node: 2 }));
+    assert_eq!(
+        known.meet(2, old(instance(20, 3, 9))).await,
+        Err(PeerCallRejection::Doubled { node: 2 })
+    );
     known.meet(2, old(instance(20, 4, 2))).await.unwrap();
     // The member is upgraded to a version that tracks instance ids. Its list of ids is still empty.
-    let introduce = PeerRefusal::Introduce {
+    let introduce = PeerCallRejection::Introduce {
         node: 2,
         known: Some(id(2)),
     };
@@ -115,7 +118,7 @@ async fn older_peers_without_instance_ids_are_checked_by_start_count() {
         shown(instance(20, 6, 4), &[]),
         shown(instance(20, 6, 4), &[2, 4]),
     ] {
-        assert_eq!(known.meet(2, copy).await, Err(PeerRefusal::OlderCopy { node: 2 }));
+        assert_eq!(known.meet(2, copy).await, Err(PeerCallRejection::OlderCopy { node: 2 }));
     }
 }
 
@@ -132,10 +135,10 @@ async fn first_peers_file_format_is_read_and_partial_entries_are_rejected() {
     let (folder, _) = DataFolder::open(Arc::new(disk.clone()), "/node".as_ref(), 1).unwrap();
     let open_with = |missing| KnownPeers::open(Arc::new(disk.clone()), &folder, missing);
     let error = open_with(IfMissing::Create).unwrap_err();
-    assert!(matches!(error, OpenError::Folder(folder::Error::Damaged { .. })), "{error}");
+    assert!(matches!(error, StoreOpenError::Folder(folder::Error::Damaged { .. })), "{error}");
     disk.remove(path).unwrap();
     let error = open_with(IfMissing::Fail).unwrap_err();
-    assert!(matches!(error, OpenError::PeersLost { .. }), "{error}");
+    assert!(matches!(error, StoreOpenError::PeersLost { .. }), "{error}");
     assert!(open_with(IfMissing::Ignore).is_ok());
     assert!(!disk.files("/node".as_ref()).unwrap().contains_key("peers.json"));
 }
@@ -167,7 +170,7 @@ async fn crash_looping_node_is_never_mistaken_for_a_copy() {
         };
         if reach >= 1 {
             match b.meet(1, show(&known)).await {
-                Err(PeerRefusal::Introduce { node: 1, known: told }) => {
+                Err(PeerCallRejection::Introduce { node: 1, known: told }) => {
                     if reach >= 2 {
                         known.introduce(2, told, id(instance_id)).await.unwrap();
                     }
@@ -197,7 +200,7 @@ async fn crash_looping_node_is_never_mistaken_for_a_copy() {
             instance: instance(20, start, 9999),
             past: Some(copied.possible(2)),
         };
-        assert_eq!(b.meet(1, found).await, Err(PeerRefusal::OlderCopy { node: 1 }));
+        assert_eq!(b.meet(1, found).await, Err(PeerCallRejection::OlderCopy { node: 1 }));
     }
 }
 

@@ -7,7 +7,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::{MemberAnswer, MemberCall, MemberChangeRefusal};
 use crate::net::call::{CallError, Method};
-use crate::net::{ConnectionClass, RaftPeers, wire};
+use crate::net::{PeerConnectionClass, RaftPeers, wire};
 
 /// Timeout for the response of one member. It is long enough to commit a membership change.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ pub(crate) async fn run(peers: &RaftPeers, token: &str, cancel: &CancellationTok
                 continue;
             }
             let answer = peers
-                .call(node, ConnectionClass::Requests, Method::Members, payload.clone(), ANSWER)
+                .call(node, PeerConnectionClass::Requests, Method::Members, payload.clone(), ANSWER)
                 .await;
             match answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Refused)) {
                 Ok(MemberAnswer::Joined) => {

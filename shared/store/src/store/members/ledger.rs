@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_state::{
     Changeset, RequestId, StoreView, WriteOp, WritePrecondition,
-    records::{self, RecordKind, StoredRecord, UnreadableRecord},
+    records::{self, InternalRecordKind, StoredRecord, UnreadableRecord},
 };
 use uuid::Uuid;
 
@@ -16,7 +16,7 @@ use super::MemberChangeRefusal;
 use crate::error::Error;
 use crate::store::Store;
 
-const NAME: &str = RecordKind::Members.name();
+const NAME: &str = InternalRecordKind::Members.name();
 /// How long a used or expired join token is remembered, in milliseconds. A node that presents such a token then gets a precise error.
 const REMEMBERED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
@@ -48,7 +48,7 @@ fn digest(token: &str) -> String {
 }
 
 impl StoredRecord for MembershipLedger {
-    const KIND: RecordKind = RecordKind::Members;
+    const KIND: InternalRecordKind = InternalRecordKind::Members;
 }
 
 impl MembershipLedger {

@@ -32,7 +32,7 @@ use super::Store;
 use crate::error::Error;
 use crate::level::FeatureLevelRange;
 use crate::net::call::{CallError, Method};
-use crate::net::{ConnectionClass, wire};
+use crate::net::{PeerConnectionClass, wire};
 
 /// Minimum and maximum backoff before a request is sent again while there is no leader.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
@@ -160,7 +160,7 @@ pub enum MemberChangeRefusal {
 
 /// Why a membership change failed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum MemberError {
+pub enum MemberChangeError {
     /// The change is not allowed. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] MemberChangeRefusal),
@@ -223,8 +223,12 @@ impl Store {
     /// Changes the members of the group, through the leader. Returns when the change is made.
     ///
     /// # Errors
-    /// See [`MemberError`].
-    pub fn change_members(&self, wanted: MemberChange, deadline: Deadline) -> BoxFuture<'_, Result<MemberChangeOutcome, MemberError>> {
+    /// See [`MemberChangeError`].
+    pub fn change_members(
+        &self,
+        wanted: MemberChange,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<MemberChangeOutcome, MemberChangeError>> {
         Box::pin(async move {
             let Some(peers) = self.peers().cloned() else {
                 return Err(MemberChangeRefusal::Alone.into());
@@ -250,7 +254,7 @@ impl Store {
                         };
                         let wait = deadline.remaining();
                         let answer = peers
-                            .call(leader, ConnectionClass::Requests, Method::Members, wire::encode(&call), wait)
+                            .call(leader, PeerConnectionClass::Requests, Method::Members, wire::encode(&call), wait)
                             .await;
                         match answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Refused)) {
                             Ok(answer) => answer,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
-use ursa_store::testing::{LinkCut, StoreProbe};
+use ursa_store::testing::{InjectedLinkFault, StoreTestProbe};
 use ursa_store::{Error, RaftTimings};
 use ursa_test_kit::{patience, wait};
 
@@ -40,7 +40,7 @@ async fn isolated_follower_returns_without_deposing_the_leader() {
     write(group.store(leader), "a", 1).await.unwrap();
     group.level().await;
     let term = group.term();
-    group.isolate(follower, Some(LinkCut::Requests));
+    group.isolate(follower, Some(InjectedLinkFault::Requests));
     let alone = group.store(follower).clone();
     wait::until("the follower has lost contact for several elections", async || {
         (alone.status().quorum_age > Duration::from_secs(5)).then_some(())
@@ -61,7 +61,7 @@ async fn node_cut_off_from_the_leader_relays_through_a_third() {
     let group = RaftTestGroup::of_three().await;
     let leader = group.leader().await;
     let (half, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    group.cut(half, leader, Some(LinkCut::Requests));
+    group.cut(half, leader, Some(InjectedLinkFault::Requests));
     write(group.store(half), "a", 1).await.unwrap();
     write(group.store(third), "a", 2).await.unwrap();
     assert_eq!(value(&group.store(half).read().await.unwrap(), "a"), Some(2));
@@ -73,7 +73,7 @@ async fn isolated_leader_is_replaced_and_commits_nothing() {
     let old = group.leader().await;
     group.node(old).config.propose_timeout = Duration::from_secs(1);
     write(group.store(old), "a", 1).await.unwrap();
-    group.isolate(old, Some(LinkCut::Requests));
+    group.isolate(old, Some(InjectedLinkFault::Requests));
     let alone = group.store(old).clone();
     // The outcome of this write is unknown at first. Afterwards all nodes must agree on it.
     let unsure = tokio::spawn({
@@ -96,7 +96,7 @@ async fn isolated_leader_is_replaced_and_commits_nothing() {
 
 /// Applies the fault `cut` to the links from the leader to both followers. Waits until another node is the leader and accepts a write, and
 /// returns how long that took.
-async fn replace_the_leader(group: &RaftTestGroup, cut: LinkCut, n: u64) -> Duration {
+async fn replace_the_leader(group: &RaftTestGroup, cut: InjectedLinkFault, n: u64) -> Duration {
     let old = group.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
     write(group.store(old), "a", n).await.unwrap();
@@ -123,7 +123,7 @@ async fn replace_the_leader(group: &RaftTestGroup, cut: LinkCut, n: u64) -> Dura
 async fn leader_that_hears_nothing_is_muted_and_replaced() {
     let group = RaftTestGroup::of_three_with(timings()).await;
     for n in 1..=5 {
-        let took = replace_the_leader(&group, LinkCut::Answers, n).await;
+        let took = replace_the_leader(&group, InjectedLinkFault::Answers, n).await;
         eprintln!("a deaf leader: the next write after {took:?}");
     }
 }
@@ -134,7 +134,7 @@ async fn leader_that_hears_nothing_is_muted_and_replaced() {
 async fn leader_that_gets_only_hello_responses_is_replaced() {
     let group = RaftTestGroup::of_three_with(timings()).await;
     for n in 1..=3 {
-        let took = replace_the_leader(&group, LinkCut::Appends, n).await;
+        let took = replace_the_leader(&group, InjectedLinkFault::Appends, n).await;
         eprintln!("a leader that hears only hellos: the next write after {took:?}");
     }
 }
@@ -152,15 +152,15 @@ async fn muted_leader_with_the_longest_log_leads_again() {
     let (away, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     write(group.store(leader), "before", 1).await.unwrap();
     group.level().await;
-    group.isolate(away, Some(LinkCut::Requests));
-    group.cut(leader, behind, Some(LinkCut::Requests));
+    group.isolate(away, Some(InjectedLinkFault::Requests));
+    group.cut(leader, behind, Some(InjectedLinkFault::Requests));
     let store = group.store(leader).clone();
     let load = tokio::spawn(async move { write(&store, "load", 1).await });
-    let muted = || StoreProbe(group.store(leader)).is_muted();
+    let muted = || StoreTestProbe(group.store(leader)).is_muted();
     group.wait("the leader is muted", || muted().then_some(())).await;
     let last = |id| group.store(id).status().last_log;
     assert!(last(leader) > last(behind), "it alone holds the newest entry");
-    group.cut(leader, behind, Some(LinkCut::Late(timings().heartbeat * 5 / 8)));
+    group.cut(leader, behind, Some(InjectedLinkFault::Late(timings().heartbeat * 5 / 8)));
     let begin = Instant::now();
     load.await.unwrap().unwrap();
     eprintln!("late answers: the write was taken after {:?}", begin.elapsed());
@@ -197,7 +197,7 @@ async fn leader_that_was_alone_for_long_leads_again() {
 async fn failed_leadership_transfer_is_an_error_and_the_group_continues() {
     let group = RaftTestGroup::of_three_with(timings()).await;
     let leader = group.leader().await;
-    group.isolate(leader, Some(LinkCut::Requests));
+    group.isolate(leader, Some(InjectedLinkFault::Requests));
     let error = group.store(leader).hand_over(Deadline::after(Duration::from_millis(700))).await;
     assert!(matches!(error, Err(Error::Unavailable(_))) || error.is_ok_and(|leads| leads != Some(leader)));
     group.isolate(leader, None);

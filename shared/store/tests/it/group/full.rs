@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ursa_runtime::lease::Deadline;
 use ursa_store::Error;
-use ursa_store::testing::{LinkCut, changeset};
+use ursa_store::testing::{InjectedLinkFault, changeset};
 use ursa_test_kit::{patience, wait};
 
 use crate::support::hooked::{DiskOperation, HookedDisk};
@@ -168,7 +168,7 @@ async fn follower_whose_disk_is_full_stays_part_of_the_group() {
         })
         .await;
     // No new leader can be elected without the vote of the node with the full disk.
-    group.isolate(leader, Some(LinkCut::Requests));
+    group.isolate(leader, Some(InjectedLinkFault::Requests));
     group.leader_other_than(leader).await;
     assert!(disks.refuses(full));
     // No majority has a disk that accepts the write.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
-use ursa_store::testing::{EXAMPLE_LEVEL as EXAMPLE, StoreProbe};
-use ursa_store::{FeatureLevelRange, MemberChange, MemberChangeOutcome, OpenError, PeerRefusal, Store, level};
+use ursa_store::testing::{EXAMPLE_LEVEL as EXAMPLE, StoreTestProbe};
+use ursa_store::{FeatureLevelRange, MemberChange, MemberChangeOutcome, PeerCallRejection, Store, StoreOpenError, level};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
@@ -47,7 +47,7 @@ fn writer(store: Store, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) -> tokio
 /// Returns the encoding versions of the commands in a node's log. The first list ends with the command that raises the feature level, and
 /// the second list has the later commands.
 async fn versions(store: &Store) -> (Vec<u8>, Vec<u8>) {
-    let commands = StoreProbe(store).logged_commands().await;
+    let commands = StoreTestProbe(store).logged_commands().await;
     let (mut before, mut after, mut raised) = (Vec::new(), Vec::new(), false);
     for proposal in commands {
         let part = if raised { &mut after } else { &mut before };
@@ -138,7 +138,7 @@ async fn version_that_does_not_know_the_level_is_refused_by_its_folder_and_by_th
     group.node(3).config.levels = OLD;
     let error = group.node(3).start().await.unwrap_err();
     assert!(
-        matches!(&error, OpenError::Level(level::Error::Unknown { level: EXAMPLE, .. })),
+        matches!(&error, StoreOpenError::Level(level::Error::Unknown { level: EXAMPLE, .. })),
         "{error}"
     );
     assert!(
@@ -194,7 +194,7 @@ async fn node_below_the_groups_feature_level_cannot_join() {
         other => panic!("{other:?}"),
     };
     group.node(4).config.cluster.as_mut().unwrap().join = Some(ursa_runtime::config::RedactedValue::new(token));
-    group.node(4).config.first_start = ursa_store::FirstStart::WaitToBeAdded;
+    group.node(4).config.first_start = ursa_store::FirstStartMode::WaitToBeAdded;
     group.node(4).config.levels = OLD;
     group.node(4).start().await.unwrap();
     let text = stopped(&group.nodes[&4]).await;
@@ -212,13 +212,13 @@ async fn node_below_the_groups_feature_level_cannot_join() {
         .await;
     // Make node 3 report old feature levels to its peers, although it supports the new ones. Node 3 then passes its own level check, so
     // only the other members can reject it.
-    *StoreProbe(group.store(3)).faults().announces.lock() = Some(OLD);
+    *StoreTestProbe(group.store(3)).faults().announces.lock() = Some(OLD);
     let text = stopped(&group.nodes[&3]).await;
     assert!(text.contains("node 3 runs a version"), "{text}");
-    let level = |refusal: &PeerRefusal| {
+    let level = |refusal: &PeerCallRejection| {
         matches!(
             refusal,
-            PeerRefusal::Level {
+            PeerCallRejection::Level {
                 node: 3,
                 level: EXAMPLE,
                 ..
@@ -284,7 +284,12 @@ async fn rolling_restart_refuses_no_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_uses_unary_appends_for_older_nodes() {
     let mut group = RaftTestGroup::new(3, patient());
-    let older = |store: &Store| StoreProbe(store).faults().knows_no_append_streams.store(true, Ordering::Release);
+    let older = |store: &Store| {
+        StoreTestProbe(store)
+            .faults()
+            .knows_no_append_streams
+            .store(true, Ordering::Release)
+    };
     for id in [1, 2] {
         group.node(id).start_after(older).await.unwrap();
     }

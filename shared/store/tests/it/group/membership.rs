@@ -3,8 +3,8 @@ use std::time::Duration;
 
 use ursa_runtime::config::RedactedValue;
 use ursa_runtime::lease::Deadline;
-use ursa_store::testing::StoreProbe;
-use ursa_store::{FirstStart, MemberChange, MemberChangeOutcome, MemberChangeRefusal, MemberError, PeerRefusal, RaftRole};
+use ursa_store::testing::StoreTestProbe;
+use ursa_store::{FirstStartMode, MemberChange, MemberChangeError, MemberChangeOutcome, MemberChangeRefusal, PeerCallRejection, RaftRole};
 use ursa_test_kit::{network, patience, wait};
 
 use super::misuse::{problem, stopped};
@@ -22,7 +22,7 @@ impl RaftTestGroup {
         for id in 1..=size {
             group.node(id).config.cluster.as_mut().unwrap().members.remove(&new);
         }
-        group.node(new).config.first_start = FirstStart::WaitToBeAdded;
+        group.node(new).config.first_start = FirstStartMode::WaitToBeAdded;
         for id in 1..=size {
             group.node(id).start().await.unwrap();
         }
@@ -37,8 +37,8 @@ impl RaftTestGroup {
             .await
         {
             Ok(done) => Ok(done),
-            Err(MemberError::Refused(objection)) => Err(objection),
-            Err(MemberError::Store(error)) => panic!("{error}"),
+            Err(MemberChangeError::Refused(objection)) => Err(objection),
+            Err(MemberChangeError::Store(error)) => panic!("{error}"),
         }
     }
 
@@ -78,7 +78,7 @@ impl RaftTestGroup {
     }
 
     fn voters(&self, at: u64) -> Vec<u64> {
-        StoreProbe(self.store(at)).voters()
+        StoreTestProbe(self.store(at)).voters()
     }
 
     /// Waits until the node has stopped because it was removed.
@@ -180,7 +180,7 @@ async fn join_token_admits_one_node_once_and_rejections_are_explained() {
     group.level().await;
     let leader = group.leader().await;
     let token = group.nodes[&new].config.cluster.as_ref().unwrap().join.clone().unwrap();
-    let text = StoreProbe(group.store(leader))
+    let text = StoreTestProbe(group.store(leader))
         .join_with_new_folder(new, token.expose(), Deadline::after(patience::deadline()))
         .await;
     assert!(text.contains("TokenUsed"), "{text}");
@@ -239,7 +239,7 @@ async fn membership_change_that_loses_quorum_is_rejected() {
         )
         .await;
     assert!(
-        matches!(&promoted, Err(MemberError::Refused(MemberChangeRefusal::Lags { node, behind })) if *node == new && *behind > 0),
+        matches!(&promoted, Err(MemberChangeError::Refused(MemberChangeRefusal::Lags { node, behind })) if *node == new && *behind > 0),
         "{promoted:?}"
     );
     let leader = group.leader().await;
@@ -380,7 +380,7 @@ async fn node_offline_during_membership_changes_rejoins() {
     group.level().await;
     assert!(group.store(3).status().members.contains_key(&new));
     // A node that never joined the group is rejected by the members.
-    let which = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::NotMember { .. });
+    let which = |refusal: &PeerCallRejection| matches!(refusal, PeerCallRejection::NotMember { .. });
     let mut config = group.nodes[&new].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (9, dir.path().join("9"));
@@ -451,7 +451,7 @@ async fn membership_change_fails_with_a_store_error_at_shutdown() {
     let asked = Box::pin(store.change_members(to_dead, Deadline::after(patience::deadline())));
     let (answer, closed) = tokio::join!(asked, store.shutdown());
     closed.unwrap();
-    assert!(matches!(answer, Err(MemberError::Store(_))), "{answer:?}");
+    assert!(matches!(answer, Err(MemberChangeError::Store(_))), "{answer:?}");
 }
 
 /// The leader loses its data folder and tries to join again with its old token. The other members still redirect join requests to its node

@@ -2,16 +2,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ursa_runtime::tasks::StopReason;
-use ursa_store::testing::StoreProbe;
-use ursa_store::{Error, OpenError, PeerRefusal, Store, folder};
+use ursa_runtime::tasks::ProcessStopReason;
+use ursa_store::testing::StoreTestProbe;
+use ursa_store::{Error, PeerCallRejection, Store, StoreOpenError, folder};
 use ursa_test_kit::{network, wait};
 
 use crate::support::nodes::{RaftTestGroup, RaftTestNode, TestNodeCa, lose, patient};
 use crate::support::{value, write};
 
 /// Waits until `store` reports this kind of problem with `node`.
-pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&PeerRefusal) -> bool) -> String {
+pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&PeerCallRejection) -> bool) -> String {
     wait::until("the problem is found", async || {
         let status = store.peers().unwrap().status();
         let problem = status[&node].problem.clone().filter(|problem| which(problem))?;
@@ -23,7 +23,7 @@ pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&PeerRefusa
 /// Waits until the node has been ordered to shut down, and returns the reason.
 pub(super) async fn stopped(node: &RaftTestNode) -> String {
     wait::until("the node stops", async || match node.tasks().stop_reason() {
-        Some(StopReason::Failed { error, .. }) => Some(error),
+        Some(ProcessStopReason::Failed { error, .. }) => Some(error),
         _ => None,
     })
     .await
@@ -57,7 +57,7 @@ async fn certificate_of_another_cluster_is_rejected() {
         group.node(3).config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(ca.tls(3))).1;
         group.start_all().await;
         write(group.store(1), "a", 1).await.unwrap();
-        let foreign = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::ForeignCertificate { .. });
+        let foreign = |refusal: &PeerCallRejection| matches!(refusal, PeerCallRejection::ForeignCertificate { .. });
         let text = problem(group.store(3), 1, foreign).await;
         assert!(text.contains("same cluster CA"), "{text}");
         problem(group.store(1), 3, foreign).await;
@@ -77,10 +77,10 @@ async fn wrong_or_missing_node_certificate_fails_startup() {
     tls.key_pem = group.ca.tls(3).key_pem;
     config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(tls)).1;
     let error = open(config.clone()).await.unwrap_err();
-    assert!(matches!(&error, OpenError::Certificate { .. }), "{error}");
+    assert!(matches!(&error, StoreOpenError::Certificate { .. }), "{error}");
     config.cluster.as_mut().unwrap().members.remove(&3);
     let error = open(config).await.unwrap_err();
-    assert!(matches!(&error, OpenError::Members { .. }), "{error}");
+    assert!(matches!(&error, StoreOpenError::Members { .. }), "{error}");
     assert!(!group.folder(3).exists(), "nothing was made before that was clear");
 }
 
@@ -91,7 +91,10 @@ async fn member_address_that_reaches_another_node_is_reported() {
     group.node(1).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, address)]);
     group.start_all().await;
     write(group.store(2), "a", 1).await.unwrap();
-    let text = problem(group.store(1), 3, |refusal| *refusal == PeerRefusal::OtherNode { asked: 3, is: 2 }).await;
+    let text = problem(group.store(1), 3, |refusal| {
+        *refusal == PeerCallRejection::OtherNode { asked: 3, is: 2 }
+    })
+    .await;
     assert!(text.contains("correct the address of node 3"), "{text}");
     // Node 1 has a wrong address for node 3, but can still write: it reaches node 2, and both other nodes reach node 1.
     write(group.store(1), "a", 2).await.unwrap();
@@ -129,7 +132,7 @@ async fn node_with_another_history_id_is_rejected() {
     }
     group.start_all().await;
     write(group.store(1), "a", 2).await.unwrap();
-    let other = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::OtherHistory { .. });
+    let other = |refusal: &PeerCallRejection| matches!(refusal, PeerCallRejection::OtherHistory { .. });
     let text = problem(group.store(1), 3, other).await;
     assert!(text.contains(&ours.to_string()) && text.contains("never mixed"), "{text}");
     problem(group.store(3), 1, other).await;
@@ -199,7 +202,7 @@ async fn second_node_with_the_same_id_is_rejected() {
     let mut config = group.nodes[&3].config.clone();
     let tasks = ursa_runtime::TaskGroup::new();
     let error = Store::open(config.clone(), twin.disk.clone(), &tasks).await.unwrap_err();
-    assert!(matches!(error, OpenError::Folder(folder::Error::Locked(_))), "{error}");
+    assert!(matches!(error, StoreOpenError::Folder(folder::Error::Locked(_))), "{error}");
     // A second process runs on a copy of the data folder. The group cannot tell which process is the original, but it never accepts both.
     config.data_dir = dir.path().join("copy");
     copy(&group.folder(3), &config.data_dir);
@@ -219,14 +222,14 @@ async fn newer_data_folder_or_missing_log_fails_startup() {
     std::fs::write(&version, "9\n").unwrap();
     let error = group.node(3).start().await.unwrap_err();
     assert!(
-        matches!(&error, OpenError::Folder(folder::Error::Newer { found: 9, .. })) && error.to_string().contains("run the version"),
+        matches!(&error, StoreOpenError::Folder(folder::Error::Newer { found: 9, .. })) && error.to_string().contains("run the version"),
         "{error}"
     );
     std::fs::write(&version, "2\n").unwrap();
     let log = group.folder(3).join("log");
     std::fs::rename(&log, group.folder(3).join("aside")).unwrap();
     let error = group.node(3).start().await.unwrap_err();
-    assert!(matches!(&error, OpenError::LogLost { .. }), "{error}");
+    assert!(matches!(&error, StoreOpenError::LogLost { .. }), "{error}");
     std::fs::remove_dir_all(&log).ok();
     std::fs::rename(group.folder(3).join("aside"), &log).unwrap();
     group.node(3).start().await.unwrap();
@@ -295,7 +298,7 @@ async fn non_member_with_a_cluster_certificate_is_rejected() {
         running: None,
     };
     node.start().await.unwrap();
-    let refused = |refusal: &PeerRefusal| *refusal == PeerRefusal::NotMember { node: 4, here: 1 };
+    let refused = |refusal: &PeerCallRejection| *refusal == PeerCallRejection::NotMember { node: 4, here: 1 };
     let text = problem(node.store(), 1, refused).await;
     assert!(text.contains("add it to the group first"), "{text}");
     assert!(!node.store().status().admitted);
@@ -330,13 +333,13 @@ async fn founders_with_different_member_lists_do_not_bootstrap() {
     group.node(2).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, right[&3].clone())]);
     group.start_all().await;
     for (id, other) in [(1, 2), (2, 1), (3, 2)] {
-        let which = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::OtherMembers { .. });
+        let which = |refusal: &PeerCallRejection| matches!(refusal, PeerCallRejection::OtherMembers { .. });
         let text = problem(group.store(id), other, which).await;
         assert!(text.contains("3=127.0.0.1:1") && text.contains("the same list"), "{text}");
     }
     for id in 1..=3 {
         assert!(
-            !StoreProbe(group.store(id)).is_founded() && !group.store(id).status().admitted,
+            !StoreTestProbe(group.store(id)).is_founded() && !group.store(id).status().admitted,
             "node {id}"
         );
     }
@@ -356,7 +359,7 @@ async fn missing_peers_file_fails_startup() {
     let (peers, aside) = (group.folder(3).join("peers.json"), group.folder(3).join("aside"));
     std::fs::rename(&peers, &aside).unwrap();
     let error = group.node(3).start().await.unwrap_err();
-    assert!(matches!(&error, OpenError::PeersLost { .. }), "{error}");
+    assert!(matches!(&error, StoreOpenError::PeersLost { .. }), "{error}");
     assert!(error.to_string().contains("restore that file") && !peers.exists(), "{error}");
     std::fs::rename(&aside, &peers).unwrap();
     group.node(3).start().await.unwrap();

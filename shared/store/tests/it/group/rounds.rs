@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use ursa_store::testing::LinkCut;
+use ursa_store::testing::InjectedLinkFault;
 use ursa_store::{RaftTimings, Store};
 
 use crate::support::nodes::RaftTestGroup;
@@ -93,9 +93,9 @@ async fn acknowledged_writes_survive_repeated_node_kills() {
             group.node(victim).kill().await;
         } else {
             let cut = if rng.random_bool(0.5) {
-                LinkCut::Requests
+                InjectedLinkFault::Requests
             } else {
-                LinkCut::Answers
+                InjectedLinkFault::Answers
             };
             group.isolate(victim, Some(cut));
         }

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ursa_store::testing::StoreProbe;
-use ursa_store::{OpenError, PeerRefusal};
+use ursa_store::testing::StoreTestProbe;
+use ursa_store::{PeerCallRejection, StoreOpenError};
 use ursa_test_kit::{patience, wait};
 
 use super::misuse::{problem, stopped};
 use crate::support::nodes::{RaftTestGroup, patient};
 use crate::support::{value, write};
 
-const CUT: fn(&PeerRefusal) -> bool = |refusal| matches!(refusal, PeerRefusal::Shortened { .. });
+const CUT: fn(&PeerCallRejection) -> bool = |refusal| matches!(refusal, PeerCallRejection::Shortened { .. });
 
 /// The newest file of a node's log.
 fn newest(folder: &Path) -> PathBuf {
@@ -76,7 +76,7 @@ async fn node_detects_its_own_truncated_log() {
         cut(&folder);
         for _ in 0..3 {
             let error = group.node(cut_one).start().await.unwrap_err();
-            assert!(matches!(&error, OpenError::Shortened { .. }), "{error}");
+            assert!(matches!(&error, StoreOpenError::Shortened { .. }), "{error}");
             let text = error.to_string();
             let log = format!("{}/", folder.join("log").display());
             assert!(text.contains(&log) && text.contains("an id that was never used"), "{text}");
@@ -150,7 +150,7 @@ async fn node_with_a_truncated_log_does_not_elect_a_stale_node() {
     assert_eq!(members.len(), 3);
     group.node(other).start().await.unwrap();
     wait::until("it is told what the third one had", async || {
-        StoreProbe(group.store(other)).knows_acked_index(cut_one).then_some(())
+        StoreTestProbe(group.store(other)).knows_acked_index(cut_one).then_some(())
     })
     .await;
     group.node(leader).kill().await;
@@ -177,7 +177,7 @@ async fn leader_survives_a_follower_with_a_truncated_log() {
     std::fs::remove_file(folder.join("confirmed")).unwrap();
     // Simulate an older version that does not report the end of its log.
     let silent = |store: &ursa_store::Store| {
-        StoreProbe(store)
+        StoreTestProbe(store)
             .faults()
             .hides_log_end
             .store(true, std::sync::atomic::Ordering::Release);
@@ -213,7 +213,7 @@ async fn single_node_with_a_truncated_log_fails_startup() {
     cut_tail(dir.path());
     let error = open().await.unwrap_err();
     assert!(
-        matches!(&error, OpenError::Shortened { .. }) && error.to_string().contains("restored from a backup"),
+        matches!(&error, StoreOpenError::Shortened { .. }) && error.to_string().contains("restored from a backup"),
         "{error}"
     );
 }

@@ -1,6 +1,6 @@
 //! Tests of snapshot transfers to a node that is far behind: interrupted, slow, and replaced by a newer snapshot.
 
-use ursa_store::testing::{SnapshotFault, StoreProbe, changeset};
+use ursa_store::testing::{SnapshotFault, StoreTestProbe, changeset};
 use ursa_test_kit::wait;
 
 use crate::support::nodes::RaftTestGroup;
@@ -71,11 +71,11 @@ async fn with_one_far_behind() -> (RaftTestGroup, u64, u64, u64) {
 }
 
 fn sent(group: &RaftTestGroup, id: u64) -> u64 {
-    StoreProbe(group.store(id)).snapshot_bytes()
+    StoreTestProbe(group.store(id)).snapshot_bytes()
 }
 
 fn stop(group: &RaftTestGroup, id: u64, stop: Option<SnapshotFault>) {
-    StoreProbe(group.store(id)).faults().stop_snapshots(stop);
+    StoreTestProbe(group.store(id)).faults().stop_snapshots(stop);
 }
 
 /// Size of a node's newest snapshot. With encryption it is slightly more than what is sent.

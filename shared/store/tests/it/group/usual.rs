@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
-use ursa_state::{HistoryId, OpError, WritePrecondition};
-use ursa_store::testing::{StoreProbe, changeset};
-use ursa_store::{Error, FirstStart, PeerRefusal, RaftRole};
+use ursa_state::{HistoryId, WriteOpError, WritePrecondition};
+use ursa_store::testing::{StoreTestProbe, changeset};
+use ursa_store::{Error, FirstStartMode, PeerCallRejection, RaftRole};
 use ursa_test_kit::{patience, wait};
 
 use crate::support::nodes::{RaftTestGroup, patient, timings};
@@ -63,7 +63,7 @@ async fn forwarded_writes_keep_their_typed_results() {
     let refused = changeset(1, vec![put_expecting("a", 3, WritePrecondition::Absent)]);
     let error = store.propose(refused).await.unwrap_err();
     assert!(
-        matches!(&error, Error::Rejected { op: 0, reason: OpError::Exists(at), .. } if *at == key("a")),
+        matches!(&error, Error::Rejected { op: 0, reason: WriteOpError::Exists(at), .. } if *at == key("a")),
         "{error}"
     );
     let large = changeset(1, (0..40_000).map(|n| crate::support::put(&format!("m{n}"), n)).collect());
@@ -103,11 +103,11 @@ async fn group_of_one_grows_into_three_and_keeps_what_it_has() {
     group.node(1).config.cluster = cluster;
     // The nodes without data start first. They must not create a Raft group of their own.
     for id in [2, 3] {
-        group.node(id).config.first_start = FirstStart::WaitToBeAdded;
+        group.node(id).config.first_start = FirstStartMode::WaitToBeAdded;
         group.node(id).start().await.unwrap();
     }
     wait::until("the two have met", async || group.store(2).status().peers[&3].answered_ago).await;
-    assert!([2, 3].iter().all(|id| !StoreProbe(group.store(*id)).is_founded()));
+    assert!([2, 3].iter().all(|id| !StoreTestProbe(group.store(*id)).is_founded()));
     group.node(1).start().await.unwrap();
     // Wait until the joint consensus has ended, because the group needs node 1 until then.
     wait::until("the three alone decide", async || {
@@ -217,7 +217,7 @@ async fn node_with_an_expired_certificate_rejoins_with_a_new_one() {
     group.node(3).config.cluster.as_mut().unwrap().tls = receiver;
     group.node(3).start().await.unwrap();
     write(group.store(2), "a", 2).await.unwrap();
-    let expired = |refusal: &PeerRefusal| matches!(refusal, PeerRefusal::Expired { .. });
+    let expired = |refusal: &PeerCallRejection| matches!(refusal, PeerCallRejection::Expired { .. });
     let told = super::misuse::problem(group.store(group.leader().await), 3, expired).await;
     assert!(told.contains("global-cp pki node"), "{told}");
     let ends = |group: &RaftTestGroup| group.store(3).peers().unwrap().certificate_ends();
@@ -242,7 +242,7 @@ async fn history_init_is_the_first_committed_command() {
             written.await.unwrap().unwrap();
         }
         for id in 1..=3 {
-            let commands = StoreProbe(group.store(id)).logged_commands().await;
+            let commands = StoreTestProbe(group.store(id)).logged_commands().await;
             let first = commands.first().map(|proposal| proposal.command().unwrap().as_ref().clone());
             assert!(
                 matches!(first, None | Some(ursa_state::StoreCommand::Init { .. })),

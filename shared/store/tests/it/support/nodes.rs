@@ -14,8 +14,8 @@ use ursa_pki::node::{ClusterCa, ClusterName, NODE_CERT_LIFETIME};
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::TaskGroup;
 use ursa_store::disk::{FileSystem, RealDisk};
-use ursa_store::testing::{LinkCut, StoreProbe};
-use ursa_store::{ClusterConfig, NodeTls, OpenError, RaftTimings, Store, StoreConfig, folder};
+use ursa_store::testing::{InjectedLinkFault, StoreTestProbe};
+use ursa_store::{ClusterConfig, NodeTls, RaftTimings, Store, StoreConfig, StoreOpenError, folder};
 use ursa_test_kit::{network, patience, wait};
 
 use super::picture;
@@ -63,18 +63,18 @@ pub struct RaftTestNode {
 
 impl RaftTestNode {
     /// Opens the store and serves the other nodes. Waits if the folder is still being released.
-    pub async fn start(&mut self) -> Result<(), OpenError> {
+    pub async fn start(&mut self) -> Result<(), StoreOpenError> {
         self.start_after(|_| ()).await
     }
 
     /// Like [`RaftTestNode::start`], but calls `first` before the node begins to serve its peers.
-    pub async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
+    pub async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), StoreOpenError> {
         let (tasks, disk) = (TaskGroup::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
         let deadline = Deadline::after(patience::deadline());
         let store = loop {
             match Store::open(self.config.clone(), disk.clone(), &tasks).await {
                 // Threads of the killed node may still hold the lock of its folder.
-                Err(OpenError::Folder(folder::Error::Locked(_))) if !deadline.has_passed() => tokio::task::yield_now().await,
+                Err(StoreOpenError::Folder(folder::Error::Locked(_))) if !deadline.has_passed() => tokio::task::yield_now().await,
                 opened => break opened?,
             }
         };
@@ -197,12 +197,12 @@ impl RaftTestGroup {
     }
 
     /// Injects the fault `cut` into the link from node `from` to node `to`, in that direction only. `None` restores the link.
-    pub fn cut(&self, from: u64, to: u64, cut: Option<LinkCut>) {
-        StoreProbe(self.store(from)).faults().set(to, cut);
+    pub fn cut(&self, from: u64, to: u64, cut: Option<InjectedLinkFault>) {
+        StoreTestProbe(self.store(from)).faults().set(to, cut);
     }
 
     /// Cuts or restores all links of a node.
-    pub fn isolate(&self, id: u64, cut: Option<LinkCut>) {
+    pub fn isolate(&self, id: u64, cut: Option<InjectedLinkFault>) {
         for other in self.running().into_iter().filter(|other| *other != id) {
             self.cut(id, other, cut);
             self.cut(other, id, cut);
@@ -264,7 +264,7 @@ impl RaftTestGroup {
     pub fn report(&self) -> String {
         let mut report = String::new();
         for id in self.running() {
-            let (status, probe) = (self.store(id).status(), StoreProbe(self.store(id)));
+            let (status, probe) = (self.store(id).status(), StoreTestProbe(self.store(id)));
             let peers: Vec<String> = status
                 .peers
                 .iter()

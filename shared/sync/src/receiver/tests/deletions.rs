@@ -5,7 +5,7 @@ use super::*;
 
 #[test]
 fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     for i in 0..10 {
         memory.put_with(
@@ -26,7 +26,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
         })
     };
     let first = |known, revision: Option<u64>, addresses: usize| {
-        let mut receiver = receiver(ReceiverRole::Zone, revision.is_some(), known);
+        let mut receiver = receiver(KdsReceiverRole::Zone, revision.is_some(), known);
         let mut actions = receiver.handle(response("Mesh", "1", vec![], &[]), &memory.catalog());
         if revision.is_none() {
             actions.extend(receiver.handle(stored(), &memory.catalog()));
@@ -42,7 +42,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
         let removed: usize = actions
             .iter()
             .map(|a| {
-                if let ReceiverAction::Apply(b) = a {
+                if let KdsReceiverAction::Apply(b) = a {
                     delete_keys(b).len()
                 } else {
                     0
@@ -64,7 +64,7 @@ fn initial_sync_of_an_unknown_peer_deletes_nothing_at_once() {
 
 #[test]
 fn pending_deletion_ends_on_return_or_explicit_removal() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     for name in ["a", "b"] {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", name),
@@ -72,7 +72,7 @@ fn pending_deletion_ends_on_return_or_explicit_removal() {
             json!({"address": "127.0.0.1", "port": 1}),
         );
     }
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     receiver.handle(response("MeshZoneAddress", "1", vec![], &[]), &memory.catalog());
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].keys.len(), 2);
     let actions = receiver.handle(
@@ -92,30 +92,30 @@ fn all_held(receiver: &KdsReceiver) -> std::collections::BTreeSet<ResourceKey> {
 }
 
 /// Ends the grace period of all pending deletions.
-fn grace_over(receiver: &mut KdsReceiver, memory: &MemoryTiers) -> Vec<ReceiverAction> {
+fn grace_over(receiver: &mut KdsReceiver, memory: &InMemoryResourceStores) -> Vec<KdsReceiverAction> {
     let keys = all_held(receiver);
-    receiver.handle(ReceiverEvent::GraceOver(keys), &memory.catalog())
+    receiver.handle(KdsReceiverEvent::GraceOver(keys), &memory.catalog())
 }
 
 #[test]
 fn only_expired_or_confirmed_pending_deletions_are_applied() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10)), ("Mesh", vec![])]);
     let one = key(Kind::MeshZoneAddress, "default", "a1");
-    let removed = batch(&receiver.handle(ReceiverEvent::GraceOver([one].into()), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::GraceOver([one].into()), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a1"]);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
-    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(Some(Kind::Mesh)), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(Some(Kind::Mesh)), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["default"]);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
     assert_eq!(all_held(&receiver).len(), 1, "a0 waits on");
 }
 
-fn stored_addresses(memory: &MemoryTiers, names: std::ops::Range<usize>) {
+fn stored_addresses(memory: &InMemoryResourceStores, names: std::ops::Range<usize>) {
     for i in names {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", &format!("a{i}")),
@@ -134,9 +134,9 @@ fn cluster_id(id: &str) -> Resource {
 }
 
 /// Returns a receiver that has received `sets` as the initial sync from a Kuma peer.
-fn after_first_sets(memory: &MemoryTiers, sets: Vec<(&str, Vec<Resource>)>) -> KdsReceiver {
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
-    receiver.handle(ReceiverEvent::Start, &memory.catalog());
+fn after_first_sets(memory: &InMemoryResourceStores, sets: Vec<(&str, Vec<Resource>)>) -> KdsReceiver {
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
+    receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     for (n, (kind, set)) in sets.into_iter().enumerate() {
         let actions = receiver.handle(response(kind, &(n + 1).to_string(), set, &[]), &memory.catalog());
         if let Some(batch) = batch(&actions) {
@@ -150,7 +150,7 @@ fn after_first_sets(memory: &MemoryTiers, sets: Vec<(&str, Vec<Resource>)>) -> K
 
 #[test]
 fn few_missing_resources_are_deleted_after_the_grace_period() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10))]);
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, DeletionHoldReason::Grace);
@@ -167,7 +167,7 @@ fn few_missing_resources_are_deleted_after_the_grace_period() {
 
 #[test]
 fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(3..10)), ("Mesh", vec![])]);
@@ -178,7 +178,7 @@ fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
             .all(|h| h.wait == DeletionHoldReason::Operator && !h.keys.is_empty())
     );
     assert!(batch(&grace_over(&mut receiver, &memory)).is_none(), "time alone is not enough");
-    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(
         delete_keys(&removed),
         ["a2", "a1", "a0", "default"],
@@ -189,7 +189,7 @@ fn missing_meshes_and_mass_deletions_wait_for_the_operator() {
 #[test]
 fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
     for (before, now, removes) in [(Some("one"), "one", true), (Some("one"), "two", false), (None, "one", false)] {
-        let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
         memory.put(WritingControlPlane::Global, Kind::Mesh, "", "default", json!({}));
         if let Some(id) = before {
             let key = key(Kind::Config, "", "kuma-cluster-id");
@@ -207,14 +207,14 @@ fn kuma_global_with_a_known_cluster_id_needs_no_confirmation() {
 
 #[test]
 fn pending_deletion_waits_while_the_resource_is_being_resent() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let other = GlobalRevision {
         history: HistoryId(1),
         revision: 1,
     };
-    let mut receiver = receiver(ReceiverRole::Zone, true, Some(other));
-    receiver.handle(ReceiverEvent::Start, &memory.catalog());
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, Some(other));
+    receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", addresses(2..10), &[]), &memory.catalog());
     let actions = receiver.handle(marker(5, "2"), &memory.catalog());
     assert!(batch(&actions).is_none(), "not even its revision is stored");
@@ -229,7 +229,7 @@ fn pending_deletion_waits_while_the_resource_is_being_resent() {
         batch(&grace_over(&mut receiver, &memory)).is_none(),
         "time removes nothing for another history"
     );
-    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a1"]);
     assert_eq!(removed.global, None, "no revision is claimed by it");
 }
@@ -237,13 +237,13 @@ fn pending_deletion_waits_while_the_resource_is_being_resent() {
 /// Opens a stream from a peer that reports progress. The peer sends the MeshZoneAddresses `names`, and then a marker for `revision`.
 /// Returns the receiver and the stored batch.
 fn stream(
-    memory: &MemoryTiers,
+    memory: &InMemoryResourceStores,
     known: Option<GlobalRevision>,
     names: std::ops::Range<usize>,
     revision: u64,
-) -> (KdsReceiver, ReceivedBatch) {
-    let mut receiver = receiver(ReceiverRole::Zone, true, known);
-    receiver.handle(ReceiverEvent::Start, &memory.catalog());
+) -> (KdsReceiver, KdsReceivedBatch) {
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, known);
+    receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", addresses(names), &[]), &memory.catalog());
     let actions = receiver.handle(marker(revision, "2"), &memory.catalog());
     let batch = batch(&actions).unwrap_or_default();
@@ -252,7 +252,7 @@ fn stream(
     (receiver, batch)
 }
 
-fn next_marker(receiver: &mut KdsReceiver, memory: &MemoryTiers, revision: u64) -> ReceivedBatch {
+fn next_marker(receiver: &mut KdsReceiver, memory: &InMemoryResourceStores, revision: u64) -> KdsReceivedBatch {
     let batch = batch(&receiver.handle(marker(revision, "9"), &memory.catalog())).unwrap_or_default();
     store(memory, &batch);
     receiver.handle(stored(), &memory.catalog());
@@ -262,7 +262,7 @@ fn next_marker(receiver: &mut KdsReceiver, memory: &MemoryTiers, revision: u64) 
 #[test]
 fn pending_deletions_survive_reconnects() {
     let before = |history, revision| {
-        let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
         stored_addresses(&memory, 0..10);
         let history = HistoryId(history);
         memory.change(each(vec![], Some(GlobalRevision { history, revision })));
@@ -294,7 +294,7 @@ fn pending_deletions_survive_reconnects() {
                 }
                 // The operator confirms the pending deletions.
                 1 => {
-                    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
+                    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
                     assert_eq!(delete_keys(&removed).len(), 4);
                     store(&memory, &removed);
                     receiver.handle(stored(), &memory.catalog());
@@ -320,7 +320,7 @@ fn pending_deletions_survive_reconnects() {
 
 #[test]
 fn few_pending_deletions_expire_across_reconnects() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     for revision in [5, 6] {
         let (_, batch) = stream(&memory, memory.view().global(), 1..10, revision);
@@ -338,7 +338,7 @@ fn few_pending_deletions_expire_across_reconnects() {
 
 #[test]
 fn global_records_a_zones_history_only_without_pending_deletions() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Global, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 1);
     for name in ["a", "b"] {
         let labels = labels_of(&[(ORIGIN, "zone"), (ZONE, "east")]);
         memory.put_with(
@@ -352,12 +352,12 @@ fn global_records_a_zones_history_only_without_pending_deletions() {
         revision: 0,
     };
     let mut receiver = receiver(global_site(), true, Some(other));
-    receiver.handle(ReceiverEvent::Start, &memory.catalog());
+    receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "1", vec![], &[]), &memory.catalog());
     let actions = receiver.handle(marker(5, "2"), &memory.catalog());
     assert!(batch(&actions).is_none(), "nothing to store, and nothing to remember");
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].keys.len(), 2);
-    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(removed.peer, None);
     store(&memory, &removed);
     receiver.handle(stored(), &memory.catalog());
@@ -393,10 +393,10 @@ mod properties {
             1 => Just(Step::Confirm),
             3 => Just(Step::Stored),
         ], 0..30)) {
-            let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+            let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
             stored_addresses(&memory, 0..10);
             let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(lacking..10))]);
-            let (mut nonce, mut storing) = (1, None::<ReceivedBatch>);
+            let (mut nonce, mut storing) = (1, None::<KdsReceivedBatch>);
             // `named` records what the peer last did with each resource: `true` if it sent the resource, `false` if it deleted it by name.
             // `grace` and `confirmed` record whether pending deletions may have been carried out.
             let mut named: BTreeMap<usize, bool> = (lacking..10).map(|i| (i, true)).collect();
@@ -409,8 +409,8 @@ mod properties {
                         named.insert(i, false);
                         response("MeshZoneAddress", &nonce.to_string(), vec![], &[&format!("a{i}.default")])
                     }
-                    Step::Grace => { grace = true; ReceiverEvent::GraceOver(all_held(&receiver)) }
-                    Step::Confirm => { confirmed = true; ReceiverEvent::Confirmed(None) }
+                    Step::Grace => { grace = true; KdsReceiverEvent::GraceOver(all_held(&receiver)) }
+                    Step::Confirm => { confirmed = true; KdsReceiverEvent::Confirmed(None) }
                     Step::Stored => {
                         let Some(batch) = storing.take() else { continue };
                         store(&memory, &batch);
@@ -438,20 +438,20 @@ mod properties {
 /// grace period must not delete these resources in the zone.
 #[test]
 fn grace_period_deletes_nothing_if_the_global_has_another_history() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     stored_addresses(&memory, 0..10);
     let id = key(Kind::Config, "", "kuma-cluster-id");
     memory.put_with(id, labels_of(&[(ORIGIN, "global")]), json!({ "config": "one" }));
     let history = HistoryId(1);
     memory.change(each(vec![], Some(GlobalRevision { history, revision: 10 })));
-    let mut receiver = receiver(ReceiverRole::Zone, true, memory.view().global());
-    receiver.handle(ReceiverEvent::Start, &memory.catalog());
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, memory.view().global());
+    receiver.handle(KdsReceiverEvent::Start, &memory.catalog());
     receiver.handle(response("Config", "1", vec![cluster_id("one")], &[]), &memory.catalog());
     receiver.handle(response("MeshZoneAddress", "2", addresses(1..10), &[]), &memory.catalog());
     receiver.handle(marker(5, "3"), &memory.catalog());
     assert_eq!(all_held(&receiver).len(), 1);
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, DeletionHoldReason::OtherHistory);
     assert!(batch(&grace_over(&mut receiver, &memory)).is_none());
-    let removed = batch(&receiver.handle(ReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
+    let removed = batch(&receiver.handle(KdsReceiverEvent::Confirmed(None), &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&removed), ["a0"]);
 }

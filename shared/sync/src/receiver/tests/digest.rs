@@ -15,8 +15,8 @@ fn sum_of(names: &[&str]) -> digest::ResourceHash {
     names.iter().map(hash).fold(0, digest::ResourceHash::wrapping_add)
 }
 
-fn marker_with(revision: u64, nonce: &str, names: &[&str]) -> ReceiverEvent {
-    let ReceiverEvent::Response(mut response) = marker(revision, nonce) else {
+fn marker_with(revision: u64, nonce: &str, names: &[&str]) -> KdsReceiverEvent {
+    let KdsReceiverEvent::Response(mut response) = marker(revision, nonce) else {
         unreachable!()
     };
     response.resources = vec![Resource {
@@ -24,11 +24,11 @@ fn marker_with(revision: u64, nonce: &str, names: &[&str]) -> ReceiverEvent {
         version: digest::format(sum_of(names)),
         ..Resource::default()
     }];
-    ReceiverEvent::Response(response)
+    KdsReceiverEvent::Response(response)
 }
 
-fn control(type_url: &str, text: &str) -> ReceiverEvent {
-    ReceiverEvent::Response(DeltaDiscoveryResponse {
+fn control(type_url: &str, text: &str) -> KdsReceiverEvent {
+    KdsReceiverEvent::Response(DeltaDiscoveryResponse {
         type_url: type_url.into(),
         nonce: "7".into(),
         system_version_info: text.into(),
@@ -36,10 +36,10 @@ fn control(type_url: &str, text: &str) -> ReceiverEvent {
     })
 }
 
-fn asks_again(actions: &[ReceiverAction]) -> Vec<&str> {
+fn asks_again(actions: &[KdsReceiverAction]) -> Vec<&str> {
     let mut again = Vec::new();
     for action in actions {
-        if let ReceiverAction::Send(m) = action
+        if let KdsReceiverAction::Send(m) = action
             && m.response_nonce.is_empty()
         {
             again.push(m.type_url.as_str());
@@ -49,7 +49,7 @@ fn asks_again(actions: &[ReceiverAction]) -> Vec<&str> {
 }
 
 /// Handles an event, and stores the resulting batches.
-fn step(receiver: &mut KdsReceiver, memory: &MemoryTiers, event: ReceiverEvent) -> Vec<ReceiverAction> {
+fn step(receiver: &mut KdsReceiver, memory: &InMemoryResourceStores, event: KdsReceiverEvent) -> Vec<KdsReceiverAction> {
     let mut actions = receiver.handle(event, &memory.catalog());
     if let Some(batch) = batch(&actions) {
         store(memory, &batch);
@@ -58,9 +58,9 @@ fn step(receiver: &mut KdsReceiver, memory: &MemoryTiers, event: ReceiverEvent) 
     actions
 }
 
-fn synced(memory: &MemoryTiers) -> KdsReceiver {
-    let mut receiver = receiver(ReceiverRole::Zone, true, None);
-    step(&mut receiver, memory, ReceiverEvent::Start);
+fn synced(memory: &InMemoryResourceStores) -> KdsReceiver {
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
+    step(&mut receiver, memory, KdsReceiverEvent::Start);
     let set = vec![address("a", "global"), address("b", "global")];
     step(&mut receiver, memory, response("MeshZoneAddress", "1", set, &[]));
     let actions = step(&mut receiver, memory, marker_with(5, "2", &["a", "b"]));
@@ -70,12 +70,12 @@ fn synced(memory: &MemoryTiers) -> KdsReceiver {
 
 #[test]
 fn digest_mismatch_triggers_one_resync() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     let mut receiver = synced(&memory);
     memory.delete(Kind::MeshZoneAddress, "default", "a");
     let actions = step(&mut receiver, &memory, marker_with(5, "3", &["a", "b"]));
     assert_eq!(asks_again(&actions), ["MeshZoneAddress"]);
-    assert!(actions.contains(&ReceiverAction::Report(ReceiverReport::Differs {
+    assert!(actions.contains(&KdsReceiverAction::Report(KdsReceiverReport::Differs {
         kind: Kind::MeshZoneAddress,
         repair: true
     })));
@@ -113,7 +113,7 @@ fn digest_mismatch_triggers_one_resync() {
     // If the digests still differ after a resync, the mismatch is reported, but no second resync is requested.
     let actions = step(&mut receiver, &memory, marker_with(6, "11", &["a", "b"]));
     assert!(asks_again(&actions).is_empty());
-    assert!(actions.contains(&ReceiverAction::Report(ReceiverReport::Differs {
+    assert!(actions.contains(&KdsReceiverAction::Report(KdsReceiverReport::Differs {
         kind: Kind::MeshZoneAddress,
         repair: false
     })));
@@ -121,7 +121,7 @@ fn digest_mismatch_triggers_one_resync() {
 
 #[test]
 fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     let mut refusing = synced(&memory);
     let bad = resource(
         Kind::MeshZoneAddress,
@@ -146,7 +146,7 @@ fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
         history: HistoryId(1),
         revision: 1,
     };
-    let mut holding = receiver(ReceiverRole::Zone, true, Some(other));
+    let mut holding = receiver(KdsReceiverRole::Zone, true, Some(other));
     step(&mut holding, &memory, response("MeshZoneAddress", "1", vec![], &[]));
     let actions = step(&mut holding, &memory, marker_with(5, "2", &[]));
     assert!(asks_again(&actions).is_empty());
@@ -155,13 +155,13 @@ fn digests_are_ignored_for_kinds_with_rejections_or_pending_deletions() {
 
 #[test]
 fn resumed_stream_treats_responses_as_deltas() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     synced(&memory);
     let resumed = crate::revision::format(at(5));
-    let mut receiver = receiver(ReceiverRole::Zone, true, Some(at(5)));
-    step(&mut receiver, &memory, ReceiverEvent::Start);
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, Some(at(5)));
+    step(&mut receiver, &memory, KdsReceiverEvent::Start);
     let actions = step(&mut receiver, &memory, control(RESUMED_TYPE_URL, &resumed));
-    assert_eq!(actions, [ReceiverAction::Report(ReceiverReport::Resumed(at(5)))]);
+    assert_eq!(actions, [KdsReceiverAction::Report(KdsReceiverReport::Resumed(at(5)))]);
     step(
         &mut receiver,
         &memory,
@@ -175,7 +175,7 @@ fn resumed_stream_treats_responses_as_deltas() {
 
 #[test]
 fn unexpected_control_messages_close_the_stream() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     let resumed = crate::revision::format(at(5));
     let cases = [
         (true, Some(at(4)), vec![control(RESUMED_TYPE_URL, &resumed)]),
@@ -190,10 +190,10 @@ fn unexpected_control_messages_close_the_stream() {
         (true, Some(at(5)), vec![control(FULL_SET_TYPE_URL, "Nonsense")]),
     ];
     for (progress, known, events) in cases {
-        let mut receiver = receiver(ReceiverRole::Zone, progress, known);
+        let mut receiver = receiver(KdsReceiverRole::Zone, progress, known);
         let last = events.into_iter().flat_map(|e| receiver.handle(e, &memory.catalog())).last();
         assert!(
-            matches!(last, Some(ReceiverAction::Close(StreamCloseReason::Protocol(_)))),
+            matches!(last, Some(KdsReceiverAction::Close(StreamCloseReason::Protocol(_)))),
             "{progress} {known:?}: {last:?}"
         );
     }

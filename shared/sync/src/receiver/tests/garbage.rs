@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn garbage_ends_the_stream_and_keeps_nothing() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     let any = |type_url: &str, value: &[u8]| Resource {
         name: "x.default".into(),
         resource: Some(ursa_proto::Any {
@@ -44,10 +44,10 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
         response("MeshZoneAddress", "1", vec![bad_json], &[]),
         response(PROGRESS_TYPE_URL, "1", vec![], &[]),
     ] {
-        let mut receiver = receiver(ReceiverRole::Zone, true, None);
+        let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
         let actions = receiver.handle(event.clone(), &memory.catalog());
         assert!(
-            matches!(actions.last(), Some(ReceiverAction::Close(StreamCloseReason::Protocol(_)))),
+            matches!(actions.last(), Some(KdsReceiverAction::Close(StreamCloseReason::Protocol(_)))),
             "{event:?}: {actions:?}"
         );
         assert!(batch(&actions).is_none());
@@ -56,11 +56,11 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
             "a closed receiver does nothing any more"
         );
     }
-    let mut stock = receiver(ReceiverRole::Zone, false, None);
+    let mut stock = receiver(KdsReceiverRole::Zone, false, None);
     assert!(
         matches!(
             stock.handle(marker(1, "1"), &memory.catalog()).last(),
-            Some(ReceiverAction::Close(_))
+            Some(KdsReceiverAction::Close(_))
         ),
         "a marker that was not asked for"
     );
@@ -68,8 +68,8 @@ fn garbage_ends_the_stream_and_keeps_nothing() {
 
 #[test]
 fn name_that_cannot_be_stored_is_refused_alone() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     let big = "x".repeat(70_000);
     let resources = vec![
         address("UPPER", "global"),
@@ -90,8 +90,8 @@ fn name_that_cannot_be_stored_is_refused_alone() {
 
 #[test]
 fn peer_that_never_sends_a_marker_is_disconnected() {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
-    let mut receiver = receiver(ReceiverRole::Zone, true, None);
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
+    let mut receiver = receiver(KdsReceiverRole::Zone, true, None);
     let size = |receiver: &KdsReceiver| receiver.open.bytes;
     receiver.handle(response("Mesh", "1", vec![], &[]), &memory.catalog());
     let empty = size(&receiver);
@@ -101,7 +101,7 @@ fn peer_that_never_sends_a_marker_is_disconnected() {
     receiver.open.bytes = MAX_UNMARKED;
     let last = receiver.handle(response("Mesh", "3", vec![], &[]), &memory.catalog()).pop();
     assert!(
-        matches!(last, Some(ReceiverAction::Close(StreamCloseReason::Protocol(_)))),
+        matches!(last, Some(KdsReceiverAction::Close(StreamCloseReason::Protocol(_)))),
         "{last:?}"
     );
 }

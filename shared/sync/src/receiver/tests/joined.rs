@@ -8,15 +8,15 @@ fn secret(name: &str, data: &str) -> Resource {
     resource(Kind::Secret, name, &[(ORIGIN, "global")], json!({ "data": data }))
 }
 
-fn data(memory: &MemoryTiers, name: &str) -> Option<String> {
+fn data(memory: &InMemoryResourceStores, name: &str) -> Option<String> {
     let secret = memory.get(Kind::Secret, "default", name)?;
     Some(secret.spec["data"].as_str()?.to_owned())
 }
 
 /// Creates the store of a standalone zone. It has the resources that every control plane creates at its first start, and Secrets that a
 /// user created.
-fn alone() -> MemoryTiers {
-    let memory = MemoryTiers::new(ControlPlaneRole::Zone, 1);
+fn alone() -> InMemoryResourceStores {
+    let memory = InMemoryResourceStores::new(ControlPlaneRole::Zone, 1);
     let site = WritingControlPlane::Zone("east");
     memory.put(site, Kind::Mesh, "", "default", json!({}));
     memory.put(site, Kind::Config, "", CLUSTER_ID, json!({"config": "of-east"}));
@@ -29,7 +29,7 @@ fn alone() -> MemoryTiers {
 #[test]
 fn joining_zone_adopts_global_resources_and_keeps_its_secrets() {
     let memory = alone();
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     let config = resource(Kind::Config, CLUSTER_ID, &[(ORIGIN, "global")], json!({"config": "of-global"}));
     for message in [
         response(
@@ -73,7 +73,7 @@ fn global_cannot_overwrite_a_zone_owned_resource() {
         "a",
         own.clone(),
     );
-    let mut receiver = receiver(ReceiverRole::Zone, false, None);
+    let mut receiver = receiver(KdsReceiverRole::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),
         &memory.catalog(),

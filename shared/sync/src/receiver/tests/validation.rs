@@ -2,7 +2,7 @@
 use super::*;
 
 /// Sends one version of a row's resource and stores it. Returns whether the store changed, and the text of the NACK.
-fn send(receiver: &mut KdsReceiver, memory: &MemoryTiers, row: &Value, version: &str) -> (bool, Option<String>) {
+fn send(receiver: &mut KdsReceiver, memory: &InMemoryResourceStores, row: &Value, version: &str) -> (bool, Option<String>) {
     let kind: Kind = row["kind"].as_str().unwrap().parse().unwrap();
     let labels = row[version]["labels"].as_object().unwrap().iter();
     let labels = Vec::from_iter(labels.map(|(key, value)| (key.as_str(), value.as_str().unwrap())));
@@ -28,14 +28,14 @@ fn bad_version_does_not_replace_a_good_one() {
         let (why, class) = (&row["why"], row["class"].as_str().unwrap());
         let connect = || {
             KdsReceiver::new(KdsReceiverConfig {
-                site: ReceiverRole::Zone,
+                site: KdsReceiverRole::Zone,
                 identity: LocalNodeInfo::default(),
                 kinds: vec![row["kind"].as_str().unwrap().parse().unwrap()],
                 progress: false,
                 known: None,
             })
         };
-        let (mut receiver, memory) = (connect(), MemoryTiers::new(ControlPlaneRole::Zone, 1));
+        let (mut receiver, memory) = (connect(), InMemoryResourceStores::new(ControlPlaneRole::Zone, 1));
         assert_eq!(send(&mut receiver, &memory, &row, "good"), (true, None), "{why}");
         let (is_stored, nack) = send(&mut receiver, &memory, &row, "bad");
         // A newer version of Ursa and Kuma have fields that this one lacks, and earlier releases accepted harmful resources.
@@ -46,7 +46,7 @@ fn bad_version_does_not_replace_a_good_one() {
             assert!(!send(&mut receiver, &memory, &row, "bad").0, "{why}: after a reconnect");
             assert!(receiver.deletions().values().all(|pending| pending.keys.is_empty()), "{why}");
         }
-        let first = send(&mut connect(), &MemoryTiers::new(ControlPlaneRole::Zone, 1), &row, "bad");
+        let first = send(&mut connect(), &InMemoryResourceStores::new(ControlPlaneRole::Zone, 1), &row, "bad");
         assert_eq!(first.0, class != "invalid", "{why}: without a good version");
     }
 }

@@ -13,8 +13,8 @@ pub struct ExpectedContent {
 pub struct SyncLink {
     pub way: SyncDirection,
     pub progress: bool,
-    pub source: MemoryTiers,
-    pub target: MemoryTiers,
+    pub source: InMemoryResourceStores,
+    pub target: InMemoryResourceStores,
     pub distributor: KdsSnapshotBuilder,
     pub sender: KdsSender,
     pub receiver: KdsReceiver,
@@ -23,7 +23,7 @@ pub struct SyncLink {
     pub told: BTreeMap<u64, ExpectedContent>,
     pub to_receiver: VecDeque<DeltaDiscoveryResponse>,
     pub to_sender: VecDeque<DeltaDiscoveryRequest>,
-    pub storing: Option<ReceivedBatch>,
+    pub storing: Option<KdsReceivedBatch>,
     pub first: BTreeSet<String>,
     pub known: Option<GlobalRevision>,
     pub closed: bool,
@@ -35,13 +35,13 @@ pub struct SyncLink {
     pub rollouts: rollout::ScriptedRollouts,
 }
 
-pub fn class(way: SyncDirection) -> PeerClass {
+pub fn class(way: SyncDirection) -> KdsPeerClass {
     match way {
-        SyncDirection::Down => PeerClass::ToZones {
+        SyncDirection::Down => KdsPeerClass::ToZones {
             hash_suffix: true,
             line: ReleaseLine::OURS,
         },
-        SyncDirection::Up => PeerClass::ToGlobal {
+        SyncDirection::Up => KdsPeerClass::ToGlobal {
             zone: "east".parse().unwrap(),
         },
     }
@@ -49,13 +49,13 @@ pub fn class(way: SyncDirection) -> PeerClass {
 
 /// Describes the receiving peer for a direction of sync. If `progress` is false, the peer has the features of stock Kuma.
 pub fn recipient(way: SyncDirection, progress: bool) -> SyncRecipient {
-    let stock = PeerFeatures::HASH_SUFFIX
-        .with(PeerFeatures::HG_MZ_SELECTOR)
-        .with(PeerFeatures::PRODUCER_POLICY_FLOW);
+    let stock = KdsPeerFeatures::HASH_SUFFIX
+        .with(KdsPeerFeatures::HG_MZ_SELECTOR)
+        .with(KdsPeerFeatures::PRODUCER_POLICY_FLOW);
     match way {
         SyncDirection::Down => SyncRecipient {
             zone: Some("east".into()),
-            features: if progress { PeerFeatures::OURS_IN_NODE } else { stock },
+            features: if progress { KdsPeerFeatures::OURS_IN_NODE } else { stock },
         },
         SyncDirection::Up => SyncRecipient::default(),
     }
@@ -64,8 +64,8 @@ pub fn recipient(way: SyncDirection, progress: bool) -> SyncRecipient {
 pub fn machines(way: SyncDirection, progress: bool, known: Option<GlobalRevision>) -> (KdsSender, KdsReceiver) {
     let kinds: Vec<Kind> = class(way).kinds().collect();
     let site = match way {
-        SyncDirection::Down => ReceiverRole::Zone,
-        SyncDirection::Up => ReceiverRole::Global {
+        SyncDirection::Down => KdsReceiverRole::Zone,
+        SyncDirection::Up => KdsReceiverRole::Global {
             zone: "east".parse().unwrap(),
             prefix_names: false,
         },
@@ -100,8 +100,8 @@ impl SyncLink {
             SyncDirection::Down => (ControlPlaneRole::Global, ControlPlaneRole::Zone),
             SyncDirection::Up => (ControlPlaneRole::Zone, ControlPlaneRole::Global),
         };
-        let source = MemoryTiers::new(source_role, SOURCE_HISTORY);
-        let target = MemoryTiers::new(target_role, 0xb);
+        let source = InMemoryResourceStores::new(source_role, SOURCE_HISTORY);
+        let target = InMemoryResourceStores::new(target_role, 0xb);
         for zone in ["east", "west", "north"] {
             for memory in [&source, &target] {
                 memory.put(WritingControlPlane::Global, Kind::Zone, "", zone, json!({"enabled": true}));
@@ -129,7 +129,7 @@ impl SyncLink {
             resumed: false,
             rollouts: rollout::ScriptedRollouts::default(),
         };
-        link.receive(receiver::ReceiverEvent::Start);
+        link.receive(receiver::KdsReceiverEvent::Start);
         link
     }
 
@@ -140,7 +140,7 @@ impl SyncLink {
                 if key.kind() == Kind::DataplaneInsight {
                     self.source.observed.apply(
                         Timestamp(1),
-                        [ObservedChange::Put {
+                        [ObservedStateChange::Put {
                             key,
                             labels,
                             spec: spec.into(),
@@ -154,7 +154,7 @@ impl SyncLink {
             }
             ScriptStep::Delete(n) => {
                 let (key, ..) = slot(self.way, n, 0);
-                self.source.observed.apply(Timestamp(1), [ObservedChange::Delete(key.clone())]);
+                self.source.observed.apply(Timestamp(1), [ObservedStateChange::Delete(key.clone())]);
                 self.source.ops(vec![ursa_state::WriteOp::delete(key)]);
             }
             ScriptStep::Advance | ScriptStep::Abort if self.way == SyncDirection::Up => {}
@@ -178,10 +178,10 @@ impl SyncLink {
             ScriptStep::Stored => self.stored(),
             ScriptStep::Failed => {
                 if self.storing.take().is_some() {
-                    self.receive(receiver::ReceiverEvent::Failed("as the script says".into()));
+                    self.receive(receiver::KdsReceiverEvent::Failed("as the script says".into()));
                 }
             }
-            ScriptStep::Retry => self.send(sender::SenderEvent::Retry),
+            ScriptStep::Retry => self.send(sender::KdsSenderEvent::Retry),
             ScriptStep::Grace => {
                 let deletions = self
                     .receiver
@@ -189,9 +189,9 @@ impl SyncLink {
                     .values()
                     .flat_map(|deletions| deletions.keys.iter().cloned())
                     .collect();
-                self.receive(receiver::ReceiverEvent::GraceOver(deletions));
+                self.receive(receiver::KdsReceiverEvent::GraceOver(deletions));
             }
-            ScriptStep::Heartbeat => self.send(sender::SenderEvent::Heartbeat),
+            ScriptStep::Heartbeat => self.send(sender::KdsSenderEvent::Heartbeat),
             ScriptStep::Corrupt(n, gone) => self.corrupt(n, gone),
             ScriptStep::Break { stored } => self.reconnect(stored),
         }
@@ -231,7 +231,7 @@ impl SyncLink {
         self.resumed = false;
         (self.sender, self.receiver) = machines(self.way, self.progress, self.known);
         self.try_to_resume();
-        self.receive(receiver::ReceiverEvent::Start);
+        self.receive(receiver::KdsReceiverEvent::Start);
         assert_eq!(before, self.held_by_target(), "the end of a stream deletes nothing");
     }
 
@@ -240,7 +240,7 @@ impl SyncLink {
         let (SyncDirection::Down, true, Some(at)) = (self.way, self.progress, self.target.view().global()) else {
             return;
         };
-        let mut tally = StoredDigests::new(ReceiverRole::Zone);
+        let mut tally = StoredResourceDigests::new(KdsReceiverRole::Zone);
         tally.update(&self.target.catalog());
         let claimed = tally.total(class(self.way).kinds());
         // Use a new distributor, like a node that has only seen the newest state.
@@ -276,18 +276,18 @@ impl SyncLink {
         let expected = self.expected(&content);
         self.told.insert(content.at().revision, expected);
         self.fed = Some(content.seen_by(&recipient(self.way, self.progress)));
-        self.send(sender::SenderEvent::Content(content));
+        self.send(sender::KdsSenderEvent::Content(content));
     }
 
-    pub fn send(&mut self, event: sender::SenderEvent) {
+    pub fn send(&mut self, event: sender::KdsSenderEvent) {
         for action in self.sender.handle(event) {
             match action {
-                sender::SenderAction::Send(message) => {
+                sender::KdsSenderAction::Send(message) => {
                     self.check_sent(&message);
                     self.to_receiver.push_back(message);
                 }
-                sender::SenderAction::Report(sender::SenderReport::Nacked { .. }) => self.refusals += 1,
-                sender::SenderAction::Report(_) => {}
+                sender::KdsSenderAction::Report(sender::KdsSenderReport::Nacked { .. }) => self.refusals += 1,
+                sender::KdsSenderAction::Report(_) => {}
             }
         }
         for kind in ALL {
@@ -323,38 +323,38 @@ impl SyncLink {
         if self.receiver.has_room()
             && let Some(message) = self.to_receiver.pop_front()
         {
-            self.receive(receiver::ReceiverEvent::Response(message));
+            self.receive(receiver::KdsReceiverEvent::Response(message));
         }
         if self.to_receiver.is_empty() {
-            self.send(sender::SenderEvent::Room);
+            self.send(sender::KdsSenderEvent::Room);
         }
     }
 
     pub fn deliver_up(&mut self) {
         if let Some(message) = self.to_sender.pop_front() {
-            self.send(sender::SenderEvent::Request(message));
+            self.send(sender::KdsSenderEvent::Request(message));
         }
     }
 
-    pub fn receive(&mut self, event: receiver::ReceiverEvent) {
+    pub fn receive(&mut self, event: receiver::KdsReceiverEvent) {
         for action in self.receiver.handle(event, &self.target.catalog()) {
             match action {
-                receiver::ReceiverAction::Send(mut message) => {
+                receiver::KdsReceiverAction::Send(mut message) => {
                     assert!(message.node.is_some(), "every request carries a node");
                     if !self.progress {
                         message.node = Some(LocalNodeInfo::default().bare_node());
                     }
                     self.to_sender.push_back(message);
                 }
-                receiver::ReceiverAction::Apply(batch) => assert!(self.storing.replace(*batch).is_none(), "one batch at a time"),
-                receiver::ReceiverAction::Report(report) => {
+                receiver::KdsReceiverAction::Apply(batch) => assert!(self.storing.replace(*batch).is_none(), "one batch at a time"),
+                receiver::KdsReceiverAction::Report(report) => {
                     assert!(
-                        self.corrupted || !matches!(report, receiver::ReceiverReport::Differs { .. }),
+                        self.corrupted || !matches!(report, receiver::KdsReceiverReport::Differs { .. }),
                         "{report:?}: nothing differs unless somebody meddles"
                     );
                 }
-                receiver::ReceiverAction::Close(receiver::StreamCloseReason::Store(_)) => self.closed = true,
-                receiver::ReceiverAction::Close(close) => panic!("{close}"),
+                receiver::KdsReceiverAction::Close(receiver::StreamCloseReason::Store(_)) => self.closed = true,
+                receiver::KdsReceiverAction::Close(close) => panic!("{close}"),
             }
         }
     }
@@ -366,7 +366,7 @@ impl SyncLink {
             let ops = &batch.ops;
             let applied = self.target.change(each(ops.clone(), batch.global));
             for (op, result) in ops.iter().zip(&applied.results) {
-                if let OpResult::Refused(why) = result {
+                if let WriteOpResult::Refused(why) = result {
                     refused.push((op.key().clone(), why.to_string()));
                 }
             }
@@ -393,7 +393,7 @@ impl SyncLink {
                 assert_eq!(self.target.view().global(), Some(at));
             }
         }
-        self.receive(receiver::ReceiverEvent::Stored { refused });
+        self.receive(receiver::KdsReceiverEvent::Stored { refused });
     }
 
     /// Checks that the receiver's store has exactly the content of the revision that the receiver acknowledges.

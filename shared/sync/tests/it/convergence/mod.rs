@@ -10,7 +10,7 @@ mod script;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::testing::{MemoryTiers, each, key, labels_of};
+use crate::testing::{InMemoryResourceStores, each, key, labels_of};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use ursa_model::{
@@ -20,14 +20,14 @@ use ursa_model::{
     wire,
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use ursa_state::{ControlPlaneRole, GlobalRevision, HistoryId, OpResult, observed::ObservedChange};
+use ursa_state::{ControlPlaneRole, GlobalRevision, HistoryId, WriteOpResult, observed::ObservedStateChange};
 use ursa_sync::{
-    digest::{StoredDigests, is_covered},
+    digest::{StoredResourceDigests, is_covered},
     distribution::{KdsSnapshot, KdsSnapshotBuilder},
-    mapping::{PeerClass, SyncRecipient},
-    peer::{LocalNodeInfo, PeerFeatures, ReleaseLine},
-    receiver::{self, KdsReceiver, ReceivedBatch},
-    scope::ReceiverRole,
+    mapping::{KdsPeerClass, SyncRecipient},
+    peer::{KdsPeerFeatures, LocalNodeInfo, ReleaseLine},
+    receiver::{self, KdsReceivedBatch, KdsReceiver},
+    scope::KdsReceiverRole,
     sender::{self, KdsSender, MAX_ROUNDS, STOCK_BYTES},
 };
 

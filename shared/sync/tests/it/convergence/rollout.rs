@@ -36,7 +36,7 @@ pub struct ScriptedRollouts {
 
 impl ScriptedRollouts {
     /// Starts a rollout, begins its next wave, or commits it.
-    pub fn advance(&mut self, global: &MemoryTiers) {
+    pub fn advance(&mut self, global: &InMemoryResourceStores) {
         self.number += u32::from(self.wave == 0);
         if self.wave < 3 {
             self.wave += 1;
@@ -48,7 +48,7 @@ impl ScriptedRollouts {
         (self.stored, self.wave) = (Some(self.number), 0);
     }
 
-    pub fn abort(&mut self, global: &MemoryTiers) {
+    pub fn abort(&mut self, global: &InMemoryResourceStores) {
         if self.wave > 0 {
             global.ops(vec![self.resource("Aborted")]);
             self.wave = 0;
@@ -74,7 +74,7 @@ impl ScriptedRollouts {
 
     /// Checks that zone east has the policies of the current wave. If east is a stock Kuma zone (`is_ours` is false), it keeps the old
     /// policies during a wave that covers only a percentage of the proxies.
-    pub fn check_end(&self, east: &MemoryTiers, is_ours: bool) {
+    pub fn check_end(&self, east: &InMemoryResourceStores, is_ours: bool) {
         let form = |number: u32, share: Option<&str>| (number.to_string(), share.map(str::to_owned));
         let stored = |share| self.stored.map(|number| form(number, share));
         let wanted: Forms = match self.wave {
@@ -90,12 +90,12 @@ impl ScriptedRollouts {
 }
 
 /// Checks that the zone has either all changes of a rollout, or none.
-pub fn check_whole(zone: &MemoryTiers) {
+pub fn check_whole(zone: &InMemoryResourceStores) {
     let [one, other] = forms(zone);
     assert_eq!(one, other, "the zone has half of a rollout");
 }
 
-fn forms(zone: &MemoryTiers) -> [Forms; 2] {
+fn forms(zone: &InMemoryResourceStores) -> [Forms; 2] {
     let catalog = zone.catalog();
     KINDS.map(|kind| {
         let mut forms = Forms::new();

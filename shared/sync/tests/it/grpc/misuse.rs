@@ -64,7 +64,7 @@ async fn wrong_zone_token_is_rejected_with_a_reason() {
     assert_eq!(interval.seconds, 10);
     // Our client with a wrong token reports the reason, and keeps trying.
     let zone = Zone::with(
-        MemoryTiers::new(ControlPlaneRole::Zone, 1),
+        InMemoryResourceStores::new(ControlPlaneRole::Zone, 1),
         &global,
         "east",
         ZoneTokenSource::Text(other.clone().into()),
@@ -86,7 +86,13 @@ async fn wrong_server_error_names_the_zone_setting() {
     let global = Global::start().await;
     let told = async |addresses: &Global, address: String, wanted: &str| {
         let token = ZoneTokenSource::Text(global.token("east").into());
-        let zone = Zone::at(MemoryTiers::new(ControlPlaneRole::Zone, 1), addresses, vec![address], "east", token);
+        let zone = Zone::at(
+            InMemoryResourceStores::new(ControlPlaneRole::Zone, 1),
+            addresses,
+            vec![address],
+            "east",
+            token,
+        );
         wait::until(wanted, async || {
             zone.status.borrow().last_error.as_ref().is_some_and(|e| e.contains(wanted))
         })
@@ -97,7 +103,7 @@ async fn wrong_server_error_names_the_zone_setting() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (config, owner) = (global.tls.server_config(protocols), global.tasks.clone());
-        global.tasks.spawn("api", OnExit::Shutdown, |cancel| {
+        global.tasks.spawn("api", TaskExitPolicy::Shutdown, |cancel| {
             let router = axum::Router::new().fallback(answer);
             serve::https(listener, config, router, serve::ListenerLimits::default(), owner, cancel)
         });

@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use crate::testing::{MemoryTiers, key, labels_of};
+use crate::testing::{InMemoryResourceStores, key, labels_of};
 use futures::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::mpsc, sync::watch};
@@ -43,25 +43,26 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource},
     kds::{ZoneHealthCheckRequest, global_kds_service_client::GlobalKdsServiceClient, kds_sync_service_client::KdsSyncServiceClient},
 };
-use ursa_runtime::{OnExit, PropagationLog, TaskGroup, serve, tls};
+use ursa_runtime::{PropagationLog, TaskExitPolicy, TaskGroup, serve, tls};
 use ursa_state::{ApplyOutcome, Changeset, ControlPlaneRole, GlobalRevision};
 use ursa_sync::{
-    ChangesetSink, ClientConfig, ClientParts, ClientStatus, GlobalNodeGroup, KdsClient, KdsServer, MAX_DECODED_BYTES, PROGRESS_TYPE_URL,
-    QuorumMonitor, ResourceSource, ServerConfig, ServerParts, SinkError, StreamClaims, SyncMetrics, TokenAuth,
-    client::{EventUploader, SharedQuotas, ZoneAcks, ZoneTokenSource},
+    ChangesetSink, ChangesetSinkError, ClientConfig, GlobalNodeGroup, KdsClient, KdsClientDependencies, KdsClientStatus, KdsServer,
+    KdsServerDependencies, KdsStreamClaims, MAX_DECODED_BYTES, PROGRESS_TYPE_URL, QuorumMonitor, ResourceSource, ServerConfig, SyncMetrics,
+    ZoneTokenAuthenticator,
+    client::{EventUploader, GlobalQuotaClient, ZoneAcks, ZoneTokenSource},
     peer::LocalNodeInfo,
 };
 use ursa_test_kit::{network, patience, wait};
 
 #[derive(Clone)]
-struct MemorySink(MemoryTiers);
+struct MemorySink(InMemoryResourceStores);
 
 impl ChangesetSink for MemorySink {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
-        self.0.store(set).map(|r| r.map_err(SinkError::Unavailable)).boxed()
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
+        self.0.store(set).map(|r| r.map_err(ChangesetSinkError::Unavailable)).boxed()
     }
 
-    fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
         futures::future::ready(Ok(())).boxed()
     }
 }
@@ -73,21 +74,21 @@ struct Way {
     begun: Arc<AtomicU64>,
 }
 
-struct WaySink(MemoryTiers, Way);
+struct WaySink(InMemoryResourceStores, Way);
 
 impl ChangesetSink for WaySink {
-    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, SinkError>> {
+    fn apply(&self, set: Changeset) -> BoxFuture<'_, Result<ApplyOutcome, ChangesetSinkError>> {
         async move {
             self.1.begun.fetch_add(1, Ordering::SeqCst);
             let free = self.1.free.read().await;
-            let stored = self.0.store(set).await.map_err(SinkError::Unavailable);
+            let stored = self.0.store(set).await.map_err(ChangesetSinkError::Unavailable);
             drop(free);
             stored
         }
         .boxed()
     }
 
-    fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>> {
+    fn barrier(&self) -> BoxFuture<'_, Result<(), ChangesetSinkError>> {
         futures::future::ready(Ok(())).boxed()
     }
 }
@@ -105,7 +106,7 @@ impl QuorumMonitor for FakeQuorum {
 /// A global, or one node of it, with its KDS port.
 struct Global {
     name: &'static str,
-    memory: MemoryTiers,
+    memory: InMemoryResourceStores,
     server: KdsServer,
     stages: PropagationLog,
     tasks: TaskGroup,
@@ -113,19 +114,19 @@ struct Global {
     tls: tls::ServerTls,
     signing: SigningKey,
     quorum: Arc<FakeQuorum>,
-    claims: StreamClaims,
+    claims: KdsStreamClaims,
     way: Way,
     dir: Arc<tempfile::TempDir>,
 }
 
-fn source(memory: &MemoryTiers) -> ResourceSource {
+fn source(memory: &InMemoryResourceStores) -> ResourceSource {
     ResourceSource::new(memory.role, memory.views(), memory.observed.clone())
 }
 
 impl Global {
     async fn start() -> Self {
         tls::install_provider();
-        let memory = MemoryTiers::new(ControlPlaneRole::Global, 0xa);
+        let memory = InMemoryResourceStores::new(ControlPlaneRole::Global, 0xa);
         let signing = SigningKey::generate().unwrap();
         let pem = serde_json::to_value(SecretSpec::of(signing.private_pem().as_bytes())).unwrap();
         memory.put(WritingControlPlane::Global, Kind::GlobalSecret, "", "zone-token-signing-key-1", pem);
@@ -147,7 +148,7 @@ impl Global {
 
     fn serve(
         name: &'static str,
-        memory: MemoryTiers,
+        memory: InMemoryResourceStores,
         signing: SigningKey,
         dir: Arc<tempfile::TempDir>,
         tls: tls::ServerTls,
@@ -155,10 +156,10 @@ impl Global {
         address: SocketAddr,
     ) -> Self {
         let (tasks, stages, way) = (TaskGroup::new(), PropagationLog::default(), Way::default());
-        let parts = ServerParts {
+        let parts = KdsServerDependencies {
             source: source(&memory),
             sink: Arc::new(WaySink(memory.clone(), way.clone())),
-            auth: Arc::new(TokenAuth::required(memory.views())),
+            auth: Arc::new(ZoneTokenAuthenticator::required(memory.views())),
             stages: stages.clone(),
             metrics: SyncMetrics::default(),
             tasks: tasks.clone(),
@@ -168,16 +169,16 @@ impl Global {
             version: "0.1.0".into(),
             health_check_interval: Duration::from_secs(10),
         };
-        let (quorum, claims) = (Arc::new(FakeQuorum::default()), StreamClaims::new(name));
+        let (quorum, claims) = (Arc::new(FakeQuorum::default()), KdsStreamClaims::new(name));
         let group = GlobalNodeGroup {
             quorum: quorum.clone(),
             claims: claims.clone(),
         };
         let server = KdsServer::in_group(config, parts, group);
-        tasks.spawn("kds", OnExit::Shutdown, |cancel| server.clone().run(cancel));
+        tasks.spawn("kds", TaskExitPolicy::Shutdown, |cancel| server.clone().run(cancel));
         let router = server.router();
         let (tls_config, listener_tasks) = (tls.server_config_for(&["h2"], tls::TlsVersions::Tls12AndTls13), tasks.clone());
-        tasks.spawn("kds-port", OnExit::Shutdown, |cancel| {
+        tasks.spawn("kds-port", TaskExitPolicy::Shutdown, |cancel| {
             serve::https(
                 listener,
                 tls_config,
@@ -278,11 +279,11 @@ impl Global {
 
 /// A zone with Ursa's client.
 struct Zone {
-    memory: MemoryTiers,
+    memory: InMemoryResourceStores,
     name: &'static str,
-    status: watch::Receiver<ClientStatus>,
+    status: watch::Receiver<KdsClientStatus>,
     zone_acks: ZoneAcks,
-    quotas: SharedQuotas,
+    quotas: GlobalQuotaClient,
     events: EventUploader,
     stages: PropagationLog,
     metrics: SyncMetrics,
@@ -292,25 +293,25 @@ struct Zone {
 impl Zone {
     fn start(global: &Global, name: &'static str, history: u128) -> Self {
         Self::with(
-            MemoryTiers::new(ControlPlaneRole::Zone, history),
+            InMemoryResourceStores::new(ControlPlaneRole::Zone, history),
             global,
             name,
             ZoneTokenSource::Text(global.token(name).into()),
         )
     }
 
-    fn with(memory: MemoryTiers, global: &Global, name: &'static str, token: ZoneTokenSource) -> Self {
+    fn with(memory: InMemoryResourceStores, global: &Global, name: &'static str, token: ZoneTokenSource) -> Self {
         Self::at(memory, global, vec![format!("grpcs://{}", global.address)], name, token)
     }
 
     /// A zone that has the addresses of several nodes.
-    fn across(memory: MemoryTiers, nodes: &[&Global], name: &'static str) -> Self {
+    fn across(memory: InMemoryResourceStores, nodes: &[&Global], name: &'static str) -> Self {
         let addresses = nodes.iter().map(|n| n.address.to_string()).collect();
         let token = ZoneTokenSource::Text(nodes[0].token(name).into());
         Self::at(memory, nodes[0], addresses, name, token)
     }
 
-    fn at(memory: MemoryTiers, global: &Global, addresses: Vec<String>, name: &'static str, token: ZoneTokenSource) -> Self {
+    fn at(memory: InMemoryResourceStores, global: &Global, addresses: Vec<String>, name: &'static str, token: ZoneTokenSource) -> Self {
         let (tasks, stages, metrics) = (TaskGroup::new(), PropagationLog::default(), SyncMetrics::default());
         let config = ClientConfig {
             zone: name.parse().unwrap(),
@@ -323,7 +324,7 @@ impl Zone {
             keepalive: Duration::from_secs(20),
             compress: false,
         };
-        let parts = ClientParts {
+        let parts = KdsClientDependencies {
             source: source(&memory),
             sink: Arc::new(MemorySink(memory.clone())),
             stages: stages.clone(),
@@ -332,7 +333,7 @@ impl Zone {
         let (client, status) = KdsClient::new(config, parts).unwrap();
         client.answer_questions(Arc::new(questions::Echo));
         let (zone_acks, quotas, events) = (client.zone_acks(), client.quotas(), client.events());
-        tasks.spawn("kds", OnExit::Shutdown, |cancel| client.run(cancel));
+        tasks.spawn("kds", TaskExitPolicy::Shutdown, |cancel| client.run(cancel));
         Self {
             memory,
             name,
@@ -361,7 +362,7 @@ impl Zone {
         .await;
     }
 
-    async fn stop(self) -> MemoryTiers {
+    async fn stop(self) -> InMemoryResourceStores {
         self.tasks.cancel_token().cancel();
         wait::within("the zone ends", self.tasks.idle()).await;
         assert_eq!(self.tasks.panics(), 0);
@@ -370,7 +371,7 @@ impl Zone {
 }
 
 /// Number of changesets since a revision that changed a resource. (Others only record the global's revision.)
-fn changesets_since(memory: &MemoryTiers, revision: u64) -> usize {
+fn changesets_since(memory: &InMemoryResourceStores, revision: u64) -> usize {
     let view = memory.view();
     let changes = view.changes_since(revision).unwrap();
     changes.filter(|c| !c.changes.is_empty()).count()

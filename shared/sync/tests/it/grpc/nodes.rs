@@ -50,7 +50,7 @@ impl Nodes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_goes_to_the_next_node_and_stays_there() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(MemoryTiers::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let first = nodes.serving(&zone).unwrap();
@@ -82,7 +82,7 @@ async fn zone_goes_to_the_next_node_and_stays_there() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
     let mut nodes = Nodes::start().await;
-    let zone = Zone::across(MemoryTiers::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let before = zone.memory.view();
@@ -103,7 +103,7 @@ async fn zone_catches_up_when_one_node_returns_after_a_total_outage() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_quorum_rejects_new_streams_and_closes_its_own() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(MemoryTiers::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let first = nodes.serving(&zone).unwrap();
@@ -119,7 +119,7 @@ async fn node_without_quorum_rejects_new_streams_and_closes_its_own() {
         .unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().contains("quorum"), "{refused:?}");
-    let west = Zone::across(MemoryTiers::new(ControlPlaneRole::Zone, 0xf), &nodes.refs(), "west");
+    let west = Zone::across(InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xf), &nodes.refs(), "west");
     west.connected().await;
     assert_ne!(nodes.serving(&west).unwrap().name, first.name);
     first.memory.put(WritingControlPlane::Global, Kind::Mesh, "", "second", json!({}));
@@ -151,7 +151,13 @@ async fn dead_or_silent_node_is_noticed_within_seconds() {
         let addresses = vec![format!("grpcs://{}", pipe.address), format!("grpcs://{}", second.address)];
         // Choose a zone name for which the client tries the address of the TCP forwarder first.
         let token = ZoneTokenSource::Text(first.token("north").into());
-        let zone = Zone::at(MemoryTiers::new(ControlPlaneRole::Zone, 0xe), first, addresses, "north", token);
+        let zone = Zone::at(
+            InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xe),
+            first,
+            addresses,
+            "north",
+            token,
+        );
         wait::until("it is connected", async || zone.status.borrow().connected.is_some()).await;
         if zone.status.borrow().connected.as_deref() != Some(format!("grpcs://{}", pipe.address).as_str()) {
             second.server.drain();
@@ -244,7 +250,7 @@ async fn late_write_of_a_partitioned_node_is_discarded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_without_leader_drops_no_stream() {
     let nodes = Nodes::start().await;
-    let zone = Zone::across(MemoryTiers::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
+    let zone = Zone::across(InMemoryResourceStores::new(ControlPlaneRole::Zone, 0xe), &nodes.refs(), "east");
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let reconnects = zone.metrics.reconnects.get();

@@ -3,16 +3,16 @@
 use super::*;
 use ursa_model::Resource;
 use ursa_proto::kds::{StatsResponse, XdsConfigResponse, stats_response, xds_config_response};
-use ursa_questions::question::{DiagnosticQuery, QueryError, QueryHandler, ReplyFuture};
-use ursa_sync::server::NameInZone;
+use ursa_questions::question::{DiagnosticQuery, DiagnosticQueryError, DiagnosticQueryHandler, DiagnosticReplyFuture};
+use ursa_sync::server::ZoneLocalDataplaneName;
 
 /// Answers with the Dataplane's name and the question.
 pub(super) struct Echo;
 
-impl QueryHandler for Echo {
-    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> ReplyFuture {
+impl DiagnosticQueryHandler for Echo {
+    fn ask(&self, dataplane: &Resource, question: DiagnosticQuery) -> DiagnosticReplyFuture {
         let answer: Result<bytes::Bytes, _> = match question {
-            DiagnosticQuery::Clusters { .. } => Err(QueryError::unanswered("its Envoy is busy")),
+            DiagnosticQuery::Clusters { .. } => Err(DiagnosticQueryError::unanswered("its Envoy is busy")),
             question => Ok(format!("{}: {question:?}", dataplane.name()).into()),
         };
         Box::pin(std::future::ready(answer))
@@ -20,7 +20,7 @@ impl QueryHandler for Echo {
 }
 
 async fn ask(global: &Global, zone: &str, name: &str, question: DiagnosticQuery) -> Option<Result<String, String>> {
-    let proxy = NameInZone {
+    let proxy = ZoneLocalDataplaneName {
         mesh: "default".into(),
         name: name.into(),
     };

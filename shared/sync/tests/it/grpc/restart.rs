@@ -84,7 +84,7 @@ async fn returning_zone_gets_only_changes_and_no_full_sync() {
     let received: u64 = ursa_model::kind::ALL
         .iter()
         .map(|kind| {
-            let label = ursa_sync::metrics::KindLabel {
+            let label = ursa_sync::metrics::KindMetricLabels {
                 zone_name: "east".into(),
                 resource_type: kind.name(),
             };

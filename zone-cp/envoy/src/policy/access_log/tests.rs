@@ -10,7 +10,7 @@ use super::{
     },
     *,
 };
-use crate::plan::{listener::HttpManager, protocol::HttpProtocol};
+use crate::plan::{listener::HttpConnectionManagerPlan, protocol::HttpProtocol};
 
 fn file(plain: &str) -> Json {
     json!({"backends": [{"type": "File", "file": {"path": "/tmp/log", "format": {"type": "Plain", "plain": plain}}}]})
@@ -27,7 +27,7 @@ fn logs(handler: &ConnectionHandler) -> Vec<(String, String)> {
 }
 
 fn to_backend(policies: &PolicyIndex) -> Vec<(String, String)> {
-    let mut handler = ConnectionHandler::Http(HttpManager::new("a"));
+    let mut handler = ConnectionHandler::Http(HttpConnectionManagerPlan::new("a"));
     outbound(&matched(policies), &west(), &mut handler);
     logs(&handler)
 }

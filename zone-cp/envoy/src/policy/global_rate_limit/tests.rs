@@ -18,7 +18,7 @@ fn rate(num: u32) -> Value {
 }
 
 /// Returns the limits that an inbound's routes request, those for a specific caller first.
-fn terms(policies: &PolicyIndex) -> Vec<Option<RateLimitTerms>> {
+fn terms(policies: &PolicyIndex) -> Vec<Option<RateLimitParams>> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let filters = inbound.routes().map(|(_, route)| serde_json::to_value(&route.filters).unwrap());
     filters
@@ -54,7 +54,7 @@ fn quota_is_keyed_by_the_rate_setting_rule_and_its_caller() {
             ),
         ],
     );
-    let told: Vec<RateLimitTerms> = terms(&both).into_iter().flatten().collect();
+    let told: Vec<RateLimitParams> = terms(&both).into_iter().flatten().collect();
     let shown: Vec<(bool, usize, bool, usize)> = told
         .iter()
         .map(|told| (told.caller.contains("spiffe://a/b"), told.rule, told.shadow, told.headers.len()))

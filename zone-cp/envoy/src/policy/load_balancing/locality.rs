@@ -11,7 +11,7 @@ use ursa_model::{
 };
 use ursa_policy::{
     DestinationIndex, DestinationPort, ProxyPolicies,
-    zones::{self, CrossZoneUse, LOCAL_PRIORITY, UNREACHABLE_PRIORITY},
+    zones::{self, CrossZoneRoutingMode, LOCAL_PRIORITY, UNREACHABLE_PRIORITY},
 };
 
 use crate::plan::{
@@ -32,7 +32,7 @@ pub(crate) struct Order {
     /// The caller's topology labels and their values, most preferred first. Endpoints that match one of these labels get that label's
     /// priority level. These levels come before the other endpoints in the caller's zone.
     nearest: Vec<(&'static str, String)>,
-    far: CrossZoneUse,
+    far: CrossZoneRoutingMode,
     /// Whether groups have weights. If so, every group needs a weight, because Envoy sends nothing
     /// to a group without one.
     is_weighted: bool,
@@ -79,7 +79,7 @@ impl Order {
         if nearest.is_empty()
             || order
                 .as_ref()
-                .is_some_and(|order| order.is_weighted || order.far == CrossZoneUse::Alike)
+                .is_some_and(|order| order.is_weighted || order.far == CrossZoneRoutingMode::Alike)
         {
             return order;
         }
@@ -93,7 +93,7 @@ impl Order {
         let conf = zones::strategy(matched, to)?;
         let locality = conf.locality_awareness.as_ref().filter(|_| to.destination.outside().is_none())?;
         let cross = locality.cross_zone.as_ref();
-        let far = CrossZoneUse::of(locality, to, zone);
+        let far = CrossZoneRoutingMode::of(locality, to, zone);
         let tags = tags(&conf);
         let near = tags.iter().zip((0..tags.len()).rev()).filter_map(|(tag, after)| {
             Some(Near {
@@ -110,7 +110,7 @@ impl Order {
             is_weighted: !tags.is_empty(),
             overprovisioning: is_said.then(|| overprovisioning(cross)),
         };
-        (is_said || order.far != CrossZoneUse::Last).then_some(order)
+        (is_said || order.far != CrossZoneRoutingMode::Last).then_some(order)
     }
 
     pub(crate) fn arrange(&self, endpoints: &LoadAssignmentPlan) -> LoadAssignmentPlan {

@@ -55,7 +55,7 @@ fn plan(modifications: Value) -> ProxyConfigPlan {
     plan
 }
 
-fn apply_to(plan: &ProxyConfigPlan) -> (ByType, ResourceFallbacks, Vec<String>) {
+fn apply_to(plan: &ProxyConfigPlan) -> (ByType, XdsResourceFallbacks, Vec<String>) {
     let mut resources = EncodingCache::default().resources(plan);
     let (fallbacks, problems) = apply(plan, &mut resources);
     (resources, fallbacks, problems)

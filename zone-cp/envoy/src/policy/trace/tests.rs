@@ -10,7 +10,7 @@ use super::{
 };
 use crate::plan::{
     ListenerPlan,
-    listener::{ConnectionSource, FilterChain, HttpManager},
+    listener::{ConnectionSource, FilterChain, HttpConnectionManagerPlan},
 };
 
 fn tracer(backend: Value, more: Value) -> Result<Option<Tracer>, String> {
@@ -45,7 +45,7 @@ fn tracing(tracer: &Tracer, direction: ListenerDirection, name: &str) -> Value {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: vec![FilterChain::new(ConnectionHandler::Http(HttpManager::new("a")))],
+        chains: vec![FilterChain::new(ConnectionHandler::Http(HttpConnectionManagerPlan::new("a")))],
         tags: BTreeMap::new(),
     };
     let mut plan = ProxyConfigPlan {

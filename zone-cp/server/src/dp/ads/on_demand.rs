@@ -1,5 +1,5 @@
 //! Tracks the services that an Envoy requests on demand, when its application first connects to them. It also decides when those waiting
-//! connections may continue. It produces the [`OnDemandState`] from which the Envoy's configuration is built, and the list of services that the
+//! connections may continue. It produces the [`OnDemandDiscoveryState`] from which the Envoy's configuration is built, and the list of services that the
 //! workload has called.
 //!
 //! Invariant: the connections to an address may continue (the address is "released") only after Envoy has acknowledged or rejected a
@@ -11,7 +11,7 @@ use ursa_model::{Kri, on_demand::FIRST_CALL};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::lease::Deadline;
 use ursa_zone_world::{
-    demand::{MAX_POD_LOOKUPS, OnDemandServices, OnDemandState},
+    demand::{MAX_POD_LOOKUPS, OnDemandDiscoveryState, OnDemandServices},
     world::MeshSnapshot,
 };
 use ursa_zone_xds::{names::ON_DEMAND_PREFIX, snapshot::XdsType};
@@ -26,7 +26,7 @@ const MAX_ASKED: usize = 50_000;
 /// Tracks the service addresses that the Envoy on one xDS stream has requested on demand.
 #[derive(Debug, Default)]
 pub(super) struct OnDemand {
-    demand: OnDemandState,
+    demand: OnDemandDiscoveryState,
     /// The addresses of services whose connections still wait for configuration, each with the time at which its first connection times out.
     waiting: BTreeMap<IpAddr, Deadline>,
     /// The addresses in the Pods' ranges that have a cluster for their first connections, each with the time at which that can go.
@@ -60,15 +60,15 @@ fn address(cluster: &str) -> Option<IpAddr> {
 impl OnDemand {
     /// Returns the state for an Envoy that loads services, Pods or both on demand, and `None` for any other.
     pub(super) fn new(loads_services: bool, calls_pods: bool) -> Option<Self> {
-        let demand = OnDemandState {
+        let demand = OnDemandDiscoveryState {
             has_all: !loads_services,
             calls_pods,
-            ..OnDemandState::default()
+            ..OnDemandDiscoveryState::default()
         };
         (loads_services || calls_pods).then(|| Self { demand, ..Self::default() })
     }
 
-    pub(super) fn demand(&self) -> &OnDemandState {
+    pub(super) fn demand(&self) -> &OnDemandDiscoveryState {
         &self.demand
     }
 
@@ -149,7 +149,7 @@ impl OnDemand {
         if !self.demand.kept.iter().eq(chosen.services.keys()) {
             self.demand.kept = chosen.services.keys().cloned().collect();
         }
-        let OnDemandState { asked, released, .. } = &mut self.demand;
+        let OnDemandDiscoveryState { asked, released, .. } = &mut self.demand;
         released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
     }
 

@@ -20,7 +20,7 @@ use ursa_zone_world::{
 use ursa_zone_xds::{
     machine::{AdsAction, AdsEvent, AdsReport, AdsStateMachine},
     names,
-    response::{AdsResponse, SentVersions},
+    response::{AdsResponse, SentXdsVersions},
     server::AdsRequestStream,
     snapshot::{ProxySnapshot, XdsType},
 };
@@ -358,7 +358,7 @@ impl<'a> StreamTask<'a> {
 
     /// Records which of this proxy's destinations a configuration change affects, so that a traffic alarm can name that change as its
     /// cause.
-    fn touched(&self, kind: XdsType, sent: &SentVersions) {
+    fn touched(&self, kind: XdsType, sent: &SentXdsVersions) {
         let Some(Built {
             snapshot,
             change: Some(change),

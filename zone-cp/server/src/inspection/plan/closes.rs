@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use ursa_questions::survey::ClosedConnections;
 use ursa_zone_xds::{
-    guards::{GuardVersions, NarrowedChains},
+    guards::{GuardVersions, RestrictedFilterChains},
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
@@ -14,7 +14,7 @@ use super::{super::config::redact_keys, SHOWN};
 
 /// Returns the listeners whose connections close when a proxy goes from one configuration to another.
 pub(super) fn between(before: &ProxySnapshot, after: &ProxySnapshot) -> Vec<ClosedConnections> {
-    let mut narrowed = NarrowedChains::default();
+    let mut narrowed = RestrictedFilterChains::default();
     GuardVersions::of(before).find_narrowed(after, &mut narrowed);
     let closed = before.of(XdsType::Listener).values().filter_map(|listener| {
         let (next, narrowed) = (after.of(XdsType::Listener).get(&listener.name), narrowed.indexes(listener));

@@ -8,12 +8,12 @@ use super::*;
 /// The leader's clock at the start: the beginning of a minute.
 const START: u64 = 1_800_000_000_000;
 
-fn terms(requests: u32, window_ms: u64) -> RateLimitTerms {
-    RateLimitTerms {
+fn terms(requests: u32, window_ms: u64) -> RateLimitParams {
+    RateLimitParams {
         policy: "p".into(),
         requests,
         window_ms,
-        ..RateLimitTerms::default()
+        ..RateLimitParams::default()
     }
 }
 
@@ -54,7 +54,7 @@ impl Zone {
     }
 
     /// Whether one request is allowed. The leader answers immediately.
-    fn passes(&mut self, now: u64, terms: &RateLimitTerms, mut leader: Option<&mut QuotaLedger>) -> bool {
+    fn passes(&mut self, now: u64, terms: &RateLimitParams, mut leader: Option<&mut QuotaLedger>) -> bool {
         let mut has_waited = false;
         loop {
             let verdict = self.stocks.take(now, "q", terms, has_waited).unwrap();
@@ -148,7 +148,7 @@ fn without_the_global_a_zone_keeps_to_its_share() {
 #[test]
 fn zone_local_policy_needs_no_quota_requests() {
     let mut zone = Zone::new("a");
-    let own = RateLimitTerms {
+    let own = RateLimitParams {
         own: true,
         ..terms(3, 1000)
     };

@@ -11,7 +11,7 @@ use ursa_state::StoreView;
 
 use super::{MeshSnapshot, PermittedTargets, Touched, is_touched, same_list};
 use crate::{
-    changes::{DependencyTopic, MeshChanges},
+    changes::{ConfigDependencyKey, MeshChanges},
     directory::of_cluster,
     pods,
     services::{is_local, scales_from_zero, takes_tls},
@@ -68,7 +68,7 @@ impl MeshSnapshot {
         if now != earlier {
             changes
                 .topics
-                .extend(earlier.into_iter().chain(now).flatten().flatten().map(DependencyTopic::Address));
+                .extend(earlier.into_iter().chain(now).flatten().flatten().map(ConfigDependencyKey::Address));
         }
         others
     }
@@ -77,15 +77,14 @@ impl MeshSnapshot {
     /// both, even in on-demand mode.
     pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut MeshChanges) {
         if self.directory.custom_changes != custom_changes {
-            changes.topics.insert(DependencyTopic::CustomNames);
+            changes.topics.insert(ConfigDependencyKey::CustomNames);
         }
-        let is_of_cluster =
-            |topic: &DependencyTopic| matches!(topic, DependencyTopic::Address(address) if !self.directory.virtual_ips.contains(*address));
+        let is_of_cluster = |topic: &ConfigDependencyKey| matches!(topic, ConfigDependencyKey::Address(address) if !self.directory.virtual_ips.contains(*address));
         if changes.topics.iter().any(is_of_cluster) {
             let ranges = self.directory.cluster_ranges();
             if *ranges != *self.cluster_ranges {
                 self.cluster_ranges = ranges.into();
-                changes.topics.insert(DependencyTopic::Ranges);
+                changes.topics.insert(ConfigDependencyKey::Ranges);
             }
         }
     }
@@ -94,7 +93,7 @@ impl MeshSnapshot {
     pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut MeshChanges) {
         let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
         if is_switched {
-            changes.topics.insert(DependencyTopic::Everything);
+            changes.topics.insert(ConfigDependencyKey::Everything);
         }
         let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
         if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
@@ -106,10 +105,10 @@ impl MeshSnapshot {
 
     fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut MeshChanges) {
         self.rules = Arc::default();
-        changes.topics.insert(DependencyTopic::AnyDestination);
+        changes.topics.insert(ConfigDependencyKey::AnyDestination);
         changes
             .topics
-            .extend(names.into_iter().map(|name| DependencyTopic::Destination(name.into())));
+            .extend(names.into_iter().map(|name| ConfigDependencyKey::Destination(name.into())));
     }
 
     /// Handles a service that gets its first ready proxy, or loses its last one. Most callers of the service then need only new endpoints.
@@ -121,9 +120,10 @@ impl MeshSnapshot {
         changes: &mut MeshChanges,
     ) {
         if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
-            changes
-                .topics
-                .extend([DependencyTopic::AnyEndpoint, DependencyTopic::Behind(after.resource.name().into())]);
+            changes.topics.extend([
+                ConfigDependencyKey::AnyEndpoint,
+                ConfigDependencyKey::Behind(after.resource.name().into()),
+            ]);
         }
         if before.spec.state == after.spec.state {
             return;
@@ -145,9 +145,12 @@ impl MeshSnapshot {
                 (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
                 _ => {
                     for proxies in earlier.into_iter().chain(behind(self)) {
-                        changes
-                            .topics
-                            .extend(proxies.iter().flat_map(|proxy| pods::called_at(proxy)).map(DependencyTopic::Pod));
+                        changes.topics.extend(
+                            proxies
+                                .iter()
+                                .flat_map(|proxy| pods::called_at(proxy))
+                                .map(ConfigDependencyKey::Pod),
+                        );
                     }
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
                     names.extend(self.update_directory(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));

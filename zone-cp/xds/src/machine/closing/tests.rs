@@ -18,7 +18,7 @@ use super::*;
 use crate::{
     admission::{AdmittedCallers, CallerMatcher},
     guards::GUARD_TYPES,
-    machine::{AdsAction, AdsEvent, AdsStateMachine, PendingReason},
+    machine::{AdsAction, AdsEvent, AdsStateMachine, ConfigPendingReason},
     response::AdsResponse,
     snapshot::XdsName,
 };
@@ -221,7 +221,10 @@ fn caller_removal_is_pending_while_envoy_rejects_the_listener() {
         let mut machine = envoy.connect("ab", 0);
         envoy.refuses = Some(XdsType::Listener);
         envoy.change(&mut machine, &["a"], usize::MAX);
-        assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(PendingReason::Refusal)));
+        assert_eq!(
+            (envoy.callers().as_str(), machine.pending()),
+            ("ab", Some(ConfigPendingReason::Refusal))
+        );
     }
 }
 
@@ -231,7 +234,10 @@ fn refused_routes_cut_the_caller_off_when_later_routes_are_accepted() {
     let mut machine = envoy.connect("ab", 0);
     envoy.refuses = Some(XdsType::Route);
     envoy.change(&mut machine, &["a"], usize::MAX);
-    assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(PendingReason::Refusal)));
+    assert_eq!(
+        (envoy.callers().as_str(), machine.pending()),
+        ("ab", Some(ConfigPendingReason::Refusal))
+    );
     envoy.refuses = None;
     envoy.change(&mut machine, &["ac"], usize::MAX);
     assert_eq!((envoy.callers().as_str(), machine.pending()), ("ac", None));

@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use ursa_test_kit::cluster::{TestCommand, wait};
-use ursa_test_kit::workloads::{BodyShape, CallSpec, ObservedCall, SteadyCalls, WorkloadClient, WorkloadProtocol};
+use ursa_test_kit::workloads::{CallSpec, HttpBodyProfile, ObservedCall, PeriodicCallsHandle, WorkloadClient, WorkloadProtocol};
 
 const PERIOD: Duration = Duration::from_millis(100);
 
@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 struct Flow {
     name: &'static str,
     caller: WorkloadClient,
-    calls: SteadyCalls,
+    calls: PeriodicCallsHandle,
     /// The name of the instance on the second node. The server outside of the mesh has none there.
     second_instance: Option<String>,
 }
@@ -48,7 +48,7 @@ impl Traffic {
     /// succeed, and this function returns when the backend on `second_node` has answered in each protocol.
     pub(super) async fn start(marker: &str, web: &str, external: &str, second_node: &str) -> Self {
         let (runtime, thread) = enter(marker).await;
-        let call = CallSpec::post(BodyShape::bytes(64));
+        let call = CallSpec::post(HttpBodyProfile::bytes(64));
         let mut flows = Vec::new();
         for (name, protocol, host, port) in [
             ("POST", WorkloadProtocol::Http1, web, 8080),

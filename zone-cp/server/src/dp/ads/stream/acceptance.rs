@@ -17,7 +17,7 @@ use ursa_zone_world::{
     proxy::ProxyId,
     world::{MeshSnapshot, is_egress},
 };
-use ursa_zone_xds::{machine::PendingReason, snapshot::ProxySnapshot};
+use ursa_zone_xds::{machine::ConfigPendingReason, snapshot::ProxySnapshot};
 
 use super::StreamTask;
 
@@ -54,17 +54,17 @@ impl StreamTask<'_> {
     pub(super) fn publish_acceptance(&mut self, snapshot: &ProxySnapshot) {
         let pending = match self.machine.pending() {
             // Endpoints may change without a pause. Envoy had its first ones before it got its listeners.
-            Some(PendingReason::Answer(_)) if !self.registration.is_ready() && self.machine.awaits_only_endpoints() => None,
-            Some(PendingReason::Answer(_)) => return,
+            Some(ConfigPendingReason::Answer(_)) if !self.registration.is_ready() && self.machine.awaits_only_endpoints() => None,
+            Some(ConfigPendingReason::Answer(_)) => return,
             pending => pending,
         };
-        let refuses = pending == Some(PendingReason::Refusal);
+        let refuses = pending == Some(ConfigPendingReason::Refusal);
         let world = self.server.worlds.borrow().clone();
         let found = world
             .mesh(&self.proxy.mesh)
             .and_then(|mesh| Some((mesh, mesh.dataplanes.get(&self.proxy.name)?)));
         // An Envoy that reconnects has its earlier listeners, and has not yet refused the others again.
-        let is_doubtful = refuses || matches!(pending, Some(PendingReason::Endpoints(_)));
+        let is_doubtful = refuses || matches!(pending, Some(ConfigPendingReason::Endpoints(_)));
         let is_held = is_doubtful && found.is_some_and(|(mesh, own)| self.may_be_new(own) && self.has_better_replica(mesh, own));
         self.held = is_held.then(|| Deadline::after(RECHECK));
         if !is_held && !self.registration.is_serving() && self.progress.listens(snapshot, &self.inbounds) {
@@ -74,7 +74,7 @@ impl StreamTask<'_> {
             _ if found.is_some_and(|(_, own)| own.spec.zone_listeners().0) => self.registration.is_serving(),
             None => !self.progress.is_resumed || self.progress.has_all_types(snapshot),
             // No wait mends these, and the proxy's other listeners work.
-            Some(PendingReason::Refusal | PendingReason::Routes(_)) => !is_held,
+            Some(ConfigPendingReason::Refusal | ConfigPendingReason::Routes(_)) => !is_held,
             Some(_) => false,
         };
         self.registration.accepts(is_ready, self.lag.refusal.clone().filter(|_| refuses));

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::lease::Deadline;
 use ursa_zone_world::{
-    demand::{OnDemandState, OwnPorts},
+    demand::{DedicatedIngressPorts, OnDemandDiscoveryState},
     proxy::ProxyId,
 };
 use ursa_zone_xds::{
@@ -32,7 +32,7 @@ const MAX_INHERITED: usize = 1000;
 #[derive(Debug, Default)]
 pub(super) struct CalledPorts {
     /// The ports that Envoy must have, or `None` until it has said which clusters it has.
-    own: Option<OwnPorts>,
+    own: Option<DedicatedIngressPorts>,
     /// The time before which no further port gets chains.
     pause: Option<Deadline>,
     /// The versions of the listeners in the newest configuration.
@@ -58,7 +58,7 @@ impl CalledPorts {
     }
 
     /// Adds the ports that were just `called`, and returns the input of the next build.
-    pub(super) fn demand(&mut self, called: impl IntoIterator<Item = String>) -> OnDemandState {
+    pub(super) fn demand(&mut self, called: impl IntoIterator<Item = String>) -> OnDemandDiscoveryState {
         if let Some(own) = &mut self.own {
             own.clusters.extend(called);
             if own.chains != own.clusters && self.pause.is_none_or(|pause| pause.has_passed()) {
@@ -66,10 +66,10 @@ impl CalledPorts {
                 self.pause = Some(Deadline::after(PAUSE));
             }
         }
-        OnDemandState {
+        OnDemandDiscoveryState {
             has_all: true,
             ingress: self.own.clone(),
-            ..OnDemandState::default()
+            ..OnDemandDiscoveryState::default()
         }
     }
 
@@ -89,9 +89,9 @@ impl CalledPorts {
 }
 
 /// Returns the ports of an Envoy that has these clusters. The next build drops the names that are not those of ports.
-fn with_clusters(names: impl Iterator<Item = String>) -> OwnPorts {
+fn with_clusters(names: impl Iterator<Item = String>) -> DedicatedIngressPorts {
     let clusters = BTreeSet::from_iter(names);
-    OwnPorts {
+    DedicatedIngressPorts {
         has_tables: clusters.contains(TABLES),
         chains: clusters.clone(),
         clusters,
@@ -150,7 +150,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn called_ports_get_clusters_at_once_and_filter_chains_after_a_pause() {
         let mut ports = CalledPorts {
-            own: Some(OwnPorts::default()),
+            own: Some(DedicatedIngressPorts::default()),
             ..CalledPorts::default()
         };
         let mut call = |port: &str| {

@@ -10,7 +10,7 @@ use ursa_model::{
 };
 use ursa_runtime::lease::Deadline;
 use ursa_state::events::EventReason;
-use ursa_zone_xds::machine::{AdsStateMachine, PendingReason};
+use ursa_zone_xds::machine::{AdsStateMachine, ConfigPendingReason};
 
 use super::StreamTask;
 use crate::connections::running::{Lag, Position};
@@ -80,7 +80,7 @@ impl LagTracker {
             Lag {
                 runs,
                 since,
-                refusal: self.refusal.clone().filter(|_| pending == PendingReason::Refusal),
+                refusal: self.refusal.clone().filter(|_| pending == ConfigPendingReason::Refusal),
                 pending,
             }
         });
