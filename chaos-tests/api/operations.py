@@ -130,6 +130,7 @@ def inspect(plane: Plane) -> None:
     plane.call("GET /_kri/{kri}", kri=layout["kri"])
     plane.call("GET /meshes/{mesh}/_why/{caller}/{service}", caller=proxy, service="backend")
     plane.call("GET /meshes/{mesh}/_permission/{caller}/{service}", caller="frontend", service="backend")
+    plane.call("GET /meshes/{mesh}/_permission/{caller}", caller="frontend")
     plane.call("GET /meshes/{mesh}/_tap/{name}", name="cart")
     plane.call("POST /meshes/{mesh}/_accept-calls/{name}", name="cart")
     plane.call("DELETE /meshes/{mesh}/_lost-proxies/{name}", name="cart")

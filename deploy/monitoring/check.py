@@ -4,7 +4,7 @@
     check.py [SOURCE...]
 
 In:   SOURCE: HOST:PORT of a program's diagnostics, or a folder with saved answers of /metrics, one `NAME.prom` for each program.
-      The programs must be those of a whole and healthy mesh, with calls in it: what no program has is taken for a mistake in a query.
+      The programs must be those of a whole and healthy mesh, with calls and a denial in it: what no program has is taken for a mistake in a query.
       Without a SOURCE, only what needs no metrics is checked. `prometheus` and `promtool` are in Debian's package prometheus.
 Out:  a line for each failure; last line `N passed, N failed`. Exit 0 only if nothing failed.
 """
