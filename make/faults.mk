@@ -22,6 +22,10 @@ stress: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: disturb a chain o
 	@ulimit -Sn hard; exec $(BIN)/chaos stress --envoy "$(envoy_bin)" --out $(TARGET)/stress $(if $(DISTURBANCE),--disturbance $(DISTURBANCE)) \
 	  $(if $(LAYOUT),--layout $(LAYOUT)) $(if $(ZONES),--zones $(ZONES)) $(if $(OLD),--bin "$(OLD)")
 
+outages: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: stop applications, machines and proxies while control planes are down; 25 minutes | DOWN=all MODE=silent EVENT=takeover OLD=folder
+	@exec $(BIN)/chaos outages --envoy "$(envoy_bin)" --out $(TARGET)/outages $(if $(DOWN),--down $(DOWN)) \
+	  $(if $(MODE),--mode $(MODE)) $(if $(EVENT),--event $(EVENT)) $(if $(OLD),--bin "$(OLD)")
+
 # The clients and servers of chaos-tests/differential, and those of gRPC's interoperability tests.
 PEERS := $(abspath $(TARGET))/differential/peers
 differential-peers:

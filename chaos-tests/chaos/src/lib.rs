@@ -3,6 +3,7 @@
 //! - [`scenarios`]: faults under load, on the mesh of [`ursa_harness::mesh`]
 //! - [`check`]: checks of a running installation from outside
 //! - [`differential`]: the same calls of real programs, with the mesh and without
+//! - [`outages`]: calls while control planes are down, and applications, machines and proxies fail meanwhile
 //! - [`stress`]: a chain of busy services under disturbances, with the mesh and without
 //! - [`together`]: random steps that mix the features, with judges that compare real calls with a model
 #![cfg_attr(
@@ -11,7 +12,9 @@
 )]
 
 pub mod check;
+mod choices;
 pub mod differential;
+pub mod outages;
 pub mod scenarios;
 pub mod stress;
 pub mod together;

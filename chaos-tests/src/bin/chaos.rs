@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_chaos::check;
 use ursa_chaos::check::target::RestApiAddress;
 use ursa_chaos::scenarios::{ChaosScenario, SCENARIOS, ScenarioSettings, chosen, run};
-use ursa_chaos::{differential, stress, together};
+use ursa_chaos::{differential, outages, stress, together};
 use ursa_harness::mesh::DemoOptions;
 use ursa_harness::report::page;
 
@@ -39,6 +39,8 @@ enum Command {
     Together(Together),
     /// Disturb a chain of busy services, with the mesh and without. Exits with 1 if the mesh makes the outage worse
     Stress(stress::StressOptions),
+    /// Stop applications, machines and proxies while control planes are down. Exits with 1 if a call fails
+    Outages(outages::OutageMatrixOptions),
     /// Make the same calls with the mesh and without, with real clients and servers. Exits with 1 if the manual lacks a difference
     Differential(differential::DifferentialOptions),
 }
@@ -207,6 +209,7 @@ async fn main() -> ExitCode {
             programs_folder(options.bin.clone()).and_then(|bin| differential::run(&options, options.seed.unwrap_or_else(random_seed), &bin))
         }
         Command::Stress(options) => programs_folder(options.bin.clone()).and_then(|bin| stress::run(&options, &bin)),
+        Command::Outages(options) => programs_folder(options.bin.clone()).and_then(|bin| outages::run(&options, &bin)),
         Command::Together(arguments) => arguments.run(),
     };
     match done {

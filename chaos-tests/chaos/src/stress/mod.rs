@@ -13,6 +13,7 @@ use ursa_harness::mesh::{data_folder, programs::fresh_folder};
 
 use self::chain::{Chains, Layout};
 use self::disturbance::Disturbance;
+use crate::choices::{name, or_all};
 
 /// The state of the zone control planes during a disturbance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -100,15 +101,4 @@ fn copy_logs(data: &Path, out: &Path) -> std::io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn or_all<T: ValueEnum>(chosen: &[T]) -> &[T] {
-    if chosen.is_empty() { T::value_variants() } else { chosen }
-}
-
-fn name(value: &impl ValueEnum) -> String {
-    value
-        .to_possible_value()
-        .map(|value| value.get_name().to_owned())
-        .unwrap_or_default()
 }

@@ -49,7 +49,7 @@ impl UrsactlOutput {
 }
 
 /// The running programs. Dropping the mesh kills them.
-pub struct RandomTestMesh {
+pub struct ThreeZoneMesh {
     pub fleet: ProcessFleet,
     builder: MeshBuilder,
     /// The link from each zone's control plane to the global one.
@@ -58,10 +58,11 @@ pub struct RandomTestMesh {
     pub ingress_links: BTreeMap<&'static str, FaultProxy>,
     /// The public key for which backups are encrypted.
     recipient: String,
-    _applications: Vec<WorkloadServer>,
+    /// The application of each instance: one server for each port.
+    pub applications: Vec<WorkloadServer>,
 }
 
-impl RandomTestMesh {
+impl ThreeZoneMesh {
     /// Starts all programs of `bin` in the folder of `fleet`, and waits until every call works.
     pub async fn start(fleet: ProcessFleet, bin: PathBuf, envoy: PathBuf) -> anyhow::Result<Self> {
         redirected::redirect_virtual_ips(REDIRECT_PORT);
@@ -73,7 +74,7 @@ impl RandomTestMesh {
             sync_links: BTreeMap::new(),
             ingress_links: BTreeMap::new(),
             recipient: String::new(),
-            _applications: calls::start_applications().await,
+            applications: calls::start_applications().await,
         };
         let sync = SocketAddr::from((control_plane_address(GLOBAL), port::KDS));
         for ingress in INGRESSES {
@@ -96,7 +97,7 @@ impl RandomTestMesh {
         mesh.ursactl(GLOBAL, &format!("apply --set {SET}"), &base).await?.success()?;
         mesh.recipient = mesh.global_cp("backup keys --out backup.key").await?.trim().to_owned();
         try_join_all(ZONES.map(|zone| mesh.start_zone(zone))).await?;
-        try_join_all(topology::proxies().map(|proxy| mesh.start_proxy(proxy))).await?;
+        try_join_all(topology::proxies().map(|proxy| mesh.start_proxy_as(proxy, proxy.workload))).await?;
         for call in ModelCall::all().filter(|call| ["", "/"].contains(&call.request.path)) {
             until(&format!("the first call {call} works"), async || {
                 let seen = calls::make(call).await;
@@ -208,12 +209,13 @@ impl RandomTestMesh {
         self.start_control_plane(zone, node).await
     }
 
-    async fn start_proxy(&self, proxy: ModelProxy) -> anyhow::Result<()> {
+    /// Starts a proxy with a new token, and waits until it is ready. A sidecar belongs to `workload`.
+    pub async fn start_proxy_as(&self, proxy: ModelProxy, workload: &str) -> anyhow::Result<()> {
         let ModelProxy { name, zone, .. } = proxy;
         let (address, is_ingress) = (proxy.address(), INGRESSES.contains(&proxy));
         let process = match is_ingress {
             true => self.builder.ingress(zone, name, address, name),
-            false => self.builder.sidecar(zone, name, address, &dataplane(proxy))?,
+            false => self.builder.sidecar(zone, name, address, &dataplane(proxy, workload))?,
         };
         let (nodes, ca_file) = ([control_plane_address(zone)], self.builder.ca_file(zone));
         let mut spec = process.spec(&self.api(GLOBAL)?, &nodes, &ca_file).await?;
@@ -240,9 +242,9 @@ async fn run(mut command: Command) -> anyhow::Result<UrsactlOutput> {
     })
 }
 
-fn dataplane(proxy: ModelProxy) -> Value {
+fn dataplane(proxy: ModelProxy, workload: &str) -> Value {
     let address = proxy.address();
-    let (mut networking, mut labels) = (json!({"address": address}), json!({WORKLOAD: proxy.workload}));
+    let (mut networking, mut labels) = (json!({"address": address}), json!({WORKLOAD: workload}));
     if SERVERS.contains(&proxy) {
         networking["inbound"] = json!(ModelPort::ALL.map(|port| {
             let (name, application) = (port.name(), port.of_application());

@@ -7,15 +7,15 @@
 //! - `judges`, `tally`: the comparisons, and their counts
 //!
 //! The seed fixes the steps, except where the control plane moves a rollout by itself.
-mod calls;
+pub(crate) mod calls;
 mod dump;
 mod judges;
-mod mesh;
+pub(crate) mod mesh;
 mod model;
 mod policies;
 mod steps;
 mod tally;
-mod topology;
+pub(crate) mod topology;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::mesh::{StopSignals, data_folder};
 use ursa_harness::processes::{ProcessFleet, logs};
 
-use self::mesh::RandomTestMesh;
+use self::mesh::ThreeZoneMesh;
 use self::model::{MeshModel, ModelPolicies};
 use self::steps::OpenRollout;
 pub use self::steps::RandomStepKind;
@@ -73,7 +73,7 @@ async fn run_isolated(options: &RandomTestOptions) -> anyhow::Result<bool> {
     println!("seed {}; data and logs are in {}", options.seed, data.display());
     let (fleet, mut stop) = (ProcessFleet::new(&data)?, StopSignals::listen()?);
     let mesh = tokio::select! {
-        mesh = Box::pin(RandomTestMesh::start(fleet.clone(), bin, envoy)) => mesh?,
+        mesh = Box::pin(ThreeZoneMesh::start(fleet.clone(), bin, envoy)) => mesh?,
         signal = stop.asked() => anyhow::bail!("stopped by {signal}"),
     };
     let mut tester = Tester::new(mesh, options.seed);
@@ -92,7 +92,7 @@ async fn run_isolated(options: &RandomTestOptions) -> anyhow::Result<bool> {
 
 /// The real mesh, its model, and what the steps remember.
 struct Tester {
-    mesh: RandomTestMesh,
+    mesh: ThreeZoneMesh,
     model: MeshModel,
     /// Chooses the steps.
     rng: StdRng,
@@ -113,7 +113,7 @@ struct Tester {
 }
 
 impl Tester {
-    fn new(mesh: RandomTestMesh, seed: u64) -> Self {
+    fn new(mesh: ThreeZoneMesh, seed: u64) -> Self {
         Self {
             mesh,
             model: MeshModel {
