@@ -4,8 +4,10 @@ use std::path::Path;
 
 use super::{NONE, Text, named_outside, root};
 
-/// Maximum number of words in all pages below `docs`, with their tables and examples.
-const MAX_WORDS: usize = 95_000;
+/// The folders whose pages people read from top to bottom. In the other pages they look things up.
+const INTRODUCTORY: [&str; 2] = ["docs/start", "docs/guides"];
+/// Maximum number of words in those folders, with their tables and examples. Raise it only by the length of a new guide.
+const MAX_WORDS: usize = 22_305;
 /// Maximum number of gains that the changelog lists for one version.
 const MAX_GAINS: usize = 10;
 const CONTENTS: &str = "docs/SUMMARY.md";
@@ -34,11 +36,16 @@ fn crowded_versions(changelog: &str) -> Vec<String> {
 
 /// Counts words as `wc -w` does in a UTF-8 locale.
 #[test]
-fn manual_is_short() {
-    let words: usize = pages().iter().map(|page| page.text.split_whitespace().count()).sum();
+fn introductory_pages_are_short() {
+    let is_introductory = |page: &&Text| INTRODUCTORY.iter().any(|folder| page.path.starts_with(folder));
+    let words: usize = pages()
+        .iter()
+        .filter(is_introductory)
+        .map(|page| page.text.split_whitespace().count())
+        .sum();
     assert!(
         words <= MAX_WORDS,
-        "the manual has {words} words, and may have {MAX_WORDS}: say each thing once, and link to it"
+        "{INTRODUCTORY:?} have {words} words, and may have {MAX_WORDS}: say each thing once, and link to it"
     );
 }
 
