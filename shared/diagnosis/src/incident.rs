@@ -242,7 +242,8 @@ fn ingress_problem(
     }
     let is_up = service.is_some_and(|service| service.health.state == HealthState::Online)
         && alarm.cause.is_none()
-        && alarm.counts.tls_failures == 0;
+        && alarm.counts.tls_failures == 0
+        && service.is_some_and(|service| instances::refusal(incident, service, evidence).is_none());
     let addresses = || evidence.catalog.list_in(ursa_model::Kind::MeshZoneAddress, &alarm.mesh);
     match known {
         Some(problem) => Some(problem.clone()),
@@ -313,6 +314,8 @@ fn explain_alone(
             "no proxy of the service is connected and ready",
             format!("Start it. {why}"),
         );
+    } else if let Some((fault, advice)) = service.and_then(|service| instances::refusal(incident, service, evidence)) {
+        incident.explain(IncidentCauseKind::Application, fault, format!("{advice}. {why}"));
     } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
         let advice = format!(
             "Restart it, or let a MeshCircuitBreaker with `maxEjectionPercent: 50` eject it; `ursactl describe proxy {instance}` shows its state"

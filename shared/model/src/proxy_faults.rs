@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `faults.ursa.io/proxy` | `disconnected` | the zone control plane |
 //! | `faults.ursa.io/port-8080` | a [`InboundPortFault`] | the sidecar |
+//! | `faults.ursa.io/refusing-8080` | `true`: the sidecar refuses the port's calls in a way that lets callers retry | the sidecar |
 //! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
 //! | `faults.ursa.io/address` | `lost` | the sidecar |
 //! | `faults.ursa.io/collector` | `failing` | the sidecar |
@@ -18,6 +19,7 @@ use crate::Resource;
 
 const PREFIX: &str = "faults.ursa.io/";
 const PORT: &str = "faults.ursa.io/port-";
+const REFUSING: &str = "faults.ursa.io/refusing-";
 const HANDSHAKES: &str = "faults.ursa.io/handshakes-";
 /// The label of a proxy that has lost its connection to the zone control plane, and its value.
 pub const DISCONNECTED: (&str, &str) = ("faults.ursa.io/proxy", "disconnected");
@@ -77,6 +79,16 @@ pub fn is_label(key: &str) -> bool {
 /// Whether a Dataplane has the label [`DISCONNECTED`].
 pub fn is_disconnected(dataplane: &Resource) -> bool {
     dataplane.label(DISCONNECTED.0).is_some()
+}
+
+/// Returns the label which records that a sidecar refuses the calls to its inbound at `port` until the application is back.
+pub fn refusing_label(port: u32) -> (String, String) {
+    (format!("{REFUSING}{port}"), "true".to_owned())
+}
+
+/// Whether a Dataplane has the [`refusing_label`] for `port`. Callers may then try it without harm, and find out whether it has recovered.
+pub fn is_refusing(dataplane: &Resource, port: u32) -> bool {
+    of_ports(dataplane, REFUSING).any(|(own, _)| own == port)
 }
 
 /// Returns the label which records that callers keep failing the TLS handshake at the inbound at `port`.

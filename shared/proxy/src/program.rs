@@ -241,14 +241,18 @@ pub fn run(
         if is_in_pod {
             serve_pre_stop(&beside, pre_stop.clone())?;
         }
+        let watcher = control_plane::ApplicationWatcher::new(spec.transparent_proxy.is_some(), is_in_pod);
         // In a Pod, the kubelet's probes decide about readiness.
         if !is_in_pod {
             let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
-            let (dataplane, is_redirected) = (spec.dataplane.as_deref(), spec.transparent_proxy.is_some());
+            let dataplane = spec.dataplane.as_deref();
             let faults =
-                control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), is_redirected).with_capture(spec.captures_all);
+                control_plane::Faults::new(client.clone(), sender, dataplane, token.clone(), &watcher).with_capture(spec.captures_all);
             late.spawn("faults", TaskExitPolicy::Ignore, |cancel| faults.run(phases, cancel));
         }
+        late.spawn("applications", TaskExitPolicy::Ignore, |cancel| {
+            watcher.run(beside.phases.clone(), cancel)
+        });
         if let Some(start) = companion {
             start(beside).await?;
         }

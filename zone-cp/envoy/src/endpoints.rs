@@ -3,7 +3,7 @@
 //! egresses.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -85,7 +85,11 @@ pub(super) struct CachedEndpoints {
     basis: Basis,
     pub(super) endpoints: SharedPlanPart<LoadAssignmentPlan>,
     /// The sick instances of this zone that `endpoints` leaves out.
-    pub(super) sick: Vec<EndpointPlan>,
+    sick: Vec<EndpointPlan>,
+    /// The addresses of the instances whose sidecar refuses calls until its application is back.
+    refusing: BTreeSet<IpAndPort>,
+    /// The addresses of the instances that are sick only because their proxy has lost the control plane.
+    disconnected: BTreeSet<IpAndPort>,
     pub(super) unusable: drain::Unusable,
     pub(super) warnings: Vec<String>,
 }
@@ -202,6 +206,8 @@ struct Instances {
     disconnected: Groups,
     /// The instances whose application takes no connections.
     stopped: Groups,
+    /// The addresses of the stopped instances whose sidecar refuses their calls.
+    refusing: BTreeSet<IpAndPort>,
 }
 
 impl Instances {
@@ -249,6 +255,12 @@ impl CachedEndpoints {
                 _ => {}
             }
         }
+        let refusing = std::mem::take(&mut instances.refusing);
+        let disconnected = instances.disconnected.values().flat_map(BTreeMap::keys);
+        let disconnected = disconnected
+            .map(|(socket, _)| socket.clone())
+            .filter(|socket| !refusing.contains(socket))
+            .collect();
         let (mut best, sick) = instances.best(remote.is_usable());
         groups.append(&mut best);
         remote.merge_into(&mut groups);
@@ -273,6 +285,8 @@ impl CachedEndpoints {
             basis,
             endpoints: endpoints.into(),
             sick,
+            refusing,
+            disconnected,
             unusable,
             warnings,
         }
@@ -307,6 +321,9 @@ fn local(
             let mut tags = phase::shown(&dataplane.resource);
             tags.insert(PROTOCOL.into(), inbound.protocol().into());
             tags.extend(lanes.get(dataplane.resource.name()).map(|lane| (HASH_KEY.to_owned(), lane.clone())));
+            if proxy_faults::is_refusing(&dataplane.resource, inbound.port) {
+                own.refusing.insert(socket.clone());
+            }
             let groups = match InboundPortFault::of(&dataplane.resource, inbound.port) {
                 Some(_) => &mut own.stopped,
                 None if proxy_faults::is_disconnected(&dataplane.resource) => &mut own.disconnected,

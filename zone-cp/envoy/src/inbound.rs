@@ -99,6 +99,12 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
     // Without mutual TLS, an inbound cannot tell callers without a sidecar from those that count their own calls.
     let counts_outside = builder.counts_outside && made.chain.tls.is_some();
     let mut chains = chains(made.chain, made.is_open);
+    if let Some(of_mesh) = chains.first_mut().filter(|chain| builder.refuses_calls && chain.tls.is_some()) {
+        match &mut of_mesh.handler {
+            ConnectionHandler::Http(http) => http.drains_undelivered = true,
+            ConnectionHandler::Tcp(_) => of_mesh.filters.insert(0, encode::refusal::close_connections(&section)),
+        }
+    }
     if let (true, [_, plain @ ..]) = (counts_outside, &mut chains[..]) {
         builder.count_calls(&name, plain);
     }

@@ -202,6 +202,7 @@ fn plan_with(
         lacks_route_filters: stream.is_some_and(|stream| stream.lacks_route_filters),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
         has_call_log: stream.is_some_and(|stream| stream.has_call_log),
+        refuses_calls: stream.is_some_and(|stream| stream.refuses_calls),
         counts_outside: stream.is_some_and(|stream| stream.counts_outside),
         has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
@@ -271,6 +272,8 @@ struct Builder<'a> {
     counts_outcomes: bool,
     /// Whether the sidecar process reads a log of the calls.
     has_call_log: bool,
+    /// Whether the proxy's inbounds refuse the calls that they cannot deliver.
+    refuses_calls: bool,
     /// Whether the sidecar reports the calls of callers without a sidecar.
     counts_outside: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
@@ -383,6 +386,11 @@ impl Builder<'_> {
             self.listen(&format!("{name}{}", names::SECOND_ADDRESS), copy);
         }
         listens
+    }
+
+    /// Whether the settings of the proxy's TCP proxies can change without closing their connections (`encode/apart.rs`).
+    fn updates_filters_in_place(&self) -> bool {
+        !self.lacks_route_filters && !self.matched.proxy.contains_key(&ursa_model::Kind::MeshProxyPatch)
     }
 
     /// Whether an inbound is a port that the proxy's Pod declares, and that no Service lists.

@@ -204,6 +204,8 @@ fn handler_to(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, kri: &Kr
         tcp.hashes_source = policy::load_balancing::has_affinity(backend);
         if backend.destination.is_joined() {
             policy::failover::connect(tcp);
+        } else if builder.updates_filters_in_place() {
+            policy::failover::pause_between_attempts(tcp);
         }
     }
     (handler, routes)
@@ -308,10 +310,16 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
     own_zone::set_pings(&mut cluster);
+    // A TCP port's clusters, and those of a MeshTCPRoute, carry connections whose reader may pause.
+    let tcp_routes = builder.matched.outbound.get(&Kind::MeshTCPRoute);
+    let may_carry_tcp = !backend.port.is_http_like() || tcp_routes.is_some_and(|rules| rules.iter().next().is_some());
+    if let Some(pings) = cluster.http.as_mut().and_then(|http| http.pings.as_mut()).filter(|_| may_carry_tcp) {
+        pings.ack_timeout = None;
+    }
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     of_service::adapt(backend, &mut cluster);
     cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, backend, !builder.lacks_route_filters);
-    let has_reserve = policy::ejection::set_default(builder.matched, backend, &mut cluster);
+    let reserve = policy::ejection::set_default(builder.matched, backend, &mut cluster);
     let reach = match reach {
         Reach::Tls if cluster.balancer.as_ref().is_some_and(BalancerPlan::hashes) => Reach::Hashed,
         other => other,
@@ -323,5 +331,5 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     builder.plan.clusters.insert(name.clone(), cluster);
     builder
         .eds_clusters
-        .push(Arc::new(EdsCluster::new(name, backend, reach, order, has_reserve)));
+        .push(Arc::new(EdsCluster::new(name, backend, reach, order, reserve)));
 }

@@ -27,7 +27,7 @@ use ursa_zone_xds::ingress::{self, IngressPorts};
 
 use super::{
     Builder, CONNECT_TIMEOUT, encode,
-    endpoints::{Reach, lane_suffix, relayed_sni},
+    endpoints::{Reach, lane_suffix, relayed_sni, reserve::ReserveKind},
     names,
     outbound::EdsCluster,
     plan::{
@@ -35,6 +35,7 @@ use super::{
         balancer::BalancerPlan,
         cluster::{ClusterDiscovery, CrossZoneHop},
         extension::FilterExtension,
+        health_check::HealthCheckPlan,
         listener::{ConnectionHandler, ConnectionSource, FilterChain, ListenerDirection, TcpProxy},
     },
     policy,
@@ -49,6 +50,8 @@ const LANE: &str = "ursa.lane";
 /// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry, and Envoy's rounding can take
 /// one away. So this size, which gives two to each of 255 instances, is enough for that many.
 const RING_SIZE: u32 = 256;
+/// Connection attempts of an ingress, where it chooses the instance.
+const CONNECT_ATTEMPTS: u32 = 3;
 
 /// A port that other zones can call through the ingress.
 struct Port<'a> {
@@ -206,9 +209,28 @@ fn build_port(builder: &mut Builder<'_>, section: &str, port: &Port<'_>) -> impl
         .lane_names
         .first()
         .map(|sni| (sni.clone(), build_lanes(builder, port, chain.clone(), cluster.clone())));
-    builder.add_endpoints([EdsCluster::of_ingress(name.clone(), &port.to, Reach::Zone)]);
+    let reserve = avoid_dead_instances(builder, port, &mut chain, &mut cluster);
+    builder.add_endpoints([EdsCluster::of_ingress(name.clone(), &port.to, Reach::Zone, reserve)]);
     builder.plan.clusters.insert(name, cluster);
     lanes.into_iter().chain([(port.sni.clone(), chain)])
+}
+
+/// Lets the ingress try another instance, and eject a dead one. Returns how the cluster holds sick instances. Lanes get none of this: their
+/// caller tries another lane, and a lane that led elsewhere would stay there after the recovery.
+fn avoid_dead_instances(builder: &Builder<'_>, port: &Port<'_>, chain: &mut FilterChain, cluster: &mut ClusterPlan) -> ReserveKind {
+    if let (ConnectionHandler::Tcp(tcp), true) = (&mut chain.handler, builder.updates_filters_in_place()) {
+        tcp.max_connect_attempts = Some(CONNECT_ATTEMPTS);
+        policy::failover::pause_between_attempts(tcp);
+    }
+    cluster
+        .breaker
+        .outliers
+        .get_or_insert(policy::ejection::of_unreachable_hosts(false));
+    if port.to.port.is_http_like() || port.to.destination.outside().is_some() {
+        return ReserveKind::Draining;
+    }
+    cluster.check = Some(HealthCheckPlan::of_refusing_sidecars());
+    ReserveKind::Checked
 }
 
 /// Builds the filter chain and cluster for connections whose SNI names a single instance of a port. They are copies of the port's own chain
@@ -224,7 +246,7 @@ fn build_lanes(builder: &mut Builder<'_>, port: &Port<'_>, mut chain: FilterChai
         smallest: Some(RING_SIZE),
         largest: None,
     });
-    builder.add_endpoints([EdsCluster::of_ingress(name.clone(), &port.to, Reach::Lanes)]);
+    builder.add_endpoints([EdsCluster::of_ingress(name.clone(), &port.to, Reach::Lanes, ReserveKind::Empty)]);
     builder.plan.clusters.insert(name, cluster);
     chain
 }

@@ -126,3 +126,20 @@ fn tcp_check_gets_a_certificate_only_if_it_has_a_payload() {
     let tls = UpstreamTlsContext::decode(&tls.value[..]).unwrap().common_tls_context.unwrap();
     assert!(tls.tls_certificate_sds_secret_configs.is_empty() && tls.validation_context_type.is_some());
 }
+
+#[test]
+fn user_timeout_is_set_only_where_no_reader_may_pause() {
+    const TCP_USER_TIMEOUT: i64 = 18;
+    let has_timeout = |zone: &mut ZoneFixture| {
+        let options = cluster(zone).upstream_bind_config.unwrap_or_default().socket_options;
+        options.iter().any(|option| option.name == TCP_USER_TIMEOUT)
+    };
+    let mut zone = zone([WELL, WELL]);
+    assert!(has_timeout(&mut zone));
+    let backend = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}});
+    let mut at_port = backend.clone();
+    at_port["port"] = json!(8080);
+    let route = json!({"to": [{"targetRef": backend, "rules": [{"default": {"backendRefs": [at_port]}}]}]});
+    zone.put_policy(Kind::MeshTCPRoute, "raw", route);
+    assert!(!has_timeout(&mut zone));
+}

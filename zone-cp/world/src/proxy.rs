@@ -184,6 +184,8 @@ pub struct NewProxyStream {
     pub counts_outcomes: bool,
     /// Whether the sidecar process reads a log of the calls, and can turn it on in its Envoy.
     pub has_call_log: bool,
+    /// Whether the proxy's inbounds refuse the calls that they cannot deliver. This value is fixed when Envoy starts.
+    pub refuses_calls: bool,
     /// Whether the sidecar reports the calls of callers without a sidecar.
     pub counts_outside: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.

@@ -2,6 +2,7 @@
 mod calls;
 mod control_plane;
 mod endings;
+mod health;
 mod hidden;
 mod options;
 mod overload;

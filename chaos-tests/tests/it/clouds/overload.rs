@@ -74,7 +74,7 @@ async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
         text.lines()
             .filter(|line| line.contains("127.0.1.1:") && line.ends_with("priority::1"))
             .count()
-            == 2
+            == PORTS.len()
     };
     wait::for_state(
         "the stopped instance is a reserve",

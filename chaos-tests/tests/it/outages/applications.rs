@@ -8,6 +8,7 @@ use super::mesh::{OutageMesh, instance, service_ref};
 use super::verdicts::{ExpectedDiagnosis, expect_alarms, expect_figures, expect_reports};
 
 const CLOSED: &str = "closed without an answer";
+const REFUSED: &str = "could not connect";
 const JUDGE: &str = "cannot answer, so every request gets 503: Port 80 is not ready at judge";
 
 /// Lets the service `authorizer` decide about the HTTP and gRPC requests to `service`.
@@ -38,13 +39,22 @@ async fn alarms_name_a_failing_hanging_or_dead_application() {
     let services = [("errors", 3), ("one-errs", 3), ("one-dies", 3)];
     for (service, instances) in services
         .into_iter()
-        .chain(["hangs", "dies", "breaks", "last", "healthy", "judge", "guarded"].map(|name| (name, 1)))
+        .chain(["hangs", "dies", "port-dies", "breaks", "last", "healthy", "judge", "guarded"].map(|name| (name, 1)))
     {
         mesh.add_service(service, instances).await;
     }
     mesh.add_instance("middle", Some("last")).await;
     let called = [
-        "errors", "one-errs", "one-dies", "hangs", "dies", "breaks", "middle", "healthy", "guarded",
+        "errors",
+        "one-errs",
+        "one-dies",
+        "hangs",
+        "dies",
+        "port-dies",
+        "breaks",
+        "middle",
+        "healthy",
+        "guarded",
     ];
     mesh.call(&called, 1, 5).await;
 
@@ -58,11 +68,13 @@ async fn alarms_name_a_failing_hanging_or_dead_application() {
             server.stop().await;
         }
     }
+    mesh.servers.get_mut("port-dies").unwrap()[0][2].stop().await;
     let errs = instance("one-errs", 0);
     let expected = [
         ExpectedDiagnosis::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
         ExpectedDiagnosis::new("hangs", "application", ["gave up"; 4]),
-        ExpectedDiagnosis::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
+        ExpectedDiagnosis::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", REFUSED, REFUSED]),
+        ExpectedDiagnosis::new("port-dies", "application", ["", "", "does not listen", ""]),
         // No alarm is expected for the two TCP protocols, because a truncated TCP response looks like a complete one.
         ExpectedDiagnosis::new("breaks", "application", ["broke off", "broke off", "", ""]),
         ExpectedDiagnosis::new("one-errs", "instance", [&errs; 4].map(String::as_str)),

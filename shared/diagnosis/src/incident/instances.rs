@@ -1,4 +1,4 @@
-//! Finds the one instance of a service at which the calls fail.
+//! Finds the instances of a service at which the calls fail.
 
 use std::sync::Arc;
 
@@ -6,8 +6,9 @@ use ursa_model::{
     Kind, Resource, ResourceKey, instances,
     kind::{dataplane::Dataplane, mesh_service::MeshService},
     labels,
+    proxy_faults::{InboundPortFault, is_refusing},
 };
-use ursa_traffic::detector;
+use ursa_traffic::{detector, reason::Reason};
 
 use super::TrafficIncident;
 use crate::{IncidentEvidence, services::ServiceHealth};
@@ -61,4 +62,22 @@ pub(super) fn culprit(incident: &TrafficIncident, service: &ServiceHealth, evide
     let at_instances: u64 = proxies.iter().map(|proxy| failures(proxy)).sum();
     let is_alone = own * 10 >= at_instances * 9 && own * 4 >= counts.failed() && incident.alarm.share < 0.9;
     (is_alone && own > 0 && proxies.len() > 1).then(|| culprit.display_name().to_owned())
+}
+
+/// Returns what is wrong with the application and what to do, if the calls cannot connect because each sidecar of the service refuses a port.
+pub(super) fn refusal(
+    incident: &TrafficIncident,
+    service: &ServiceHealth,
+    evidence: &IncidentEvidence,
+) -> Option<(&'static str, &'static str)> {
+    let service = Some(service).filter(|_| incident.is_mostly(|reason| reason == Reason::Unreachable))?;
+    let fault = |proxy: &Arc<Resource>| {
+        let inbounds = proxy.spec::<Dataplane>().ok()?.networking.inbound;
+        let refused = inbounds
+            .iter()
+            .find(|inbound| !matches!(inbound.protocol(), "http" | "http2" | "grpc") && is_refusing(proxy, inbound.port))?;
+        Some(crate::proxy_faults::describe(proxy, InboundPortFault::of(proxy, refused.port)?))
+    };
+    let faults: Option<Vec<_>> = behind(service, evidence).iter().map(fault).collect();
+    faults?.first().copied()
 }

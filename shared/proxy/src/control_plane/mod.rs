@@ -19,7 +19,7 @@ mod withdraw;
 pub use admin_queries::AdminRelay;
 pub use answer::{FetchedBootstrap, InvalidBootstrap};
 pub use client::{ControlPlaneAddress, ControlPlaneClient, Error, InvalidAddress, RetrySchedule, RetryableFailure};
-pub(crate) use faults::Faults;
+pub(crate) use faults::{ApplicationWatcher, Faults};
 pub(crate) use names::METRICS;
 pub use names::{DnsRecord, DnsTable, DnsTableWatcher};
 pub use request::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResources, ProxyVersion, SidecarBuild, SpireResources};

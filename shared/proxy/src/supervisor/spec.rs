@@ -20,6 +20,8 @@ const POD_ADDRESSES: &str = "feature-pod-addresses";
 /// Key of the proxy's instance id in the Envoy node's dynamic metadata. The id changes with every restart, so a delayed drain request from
 /// an earlier process cannot take the current process out of load balancing.
 const INSTANCE: &str = "ursa.io/instance";
+/// Ursa's own feature flag: this program tells Envoy which applications refuse connections.
+const REFUSES_CALLS: &str = "feature-refuses-calls";
 /// Feature flag: the bootstrap request contains the transparent proxy settings. Without it, the control plane reads them from the Dataplane.
 const TRANSPARENT_PROXY: &str = "feature-transparent-proxy-in-dataplane-metadata";
 /// Feature flag: each outbound listener binds to its service's virtual IP, so applications can connect without traffic redirection.
@@ -100,6 +102,7 @@ impl ProxySpec {
             (BIND_OUTBOUNDS, self.bind_outbounds),
             (TRANSPARENT_PROXY, self.transparent_proxy.is_some()),
             (TELLS_REFUSALS, true),
+            (REFUSES_CALLS, true),
             (ON_DEMAND, !self.bind_outbounds),
             (POD_ADDRESSES, !self.bind_outbounds),
             (token::FEATURE, true),

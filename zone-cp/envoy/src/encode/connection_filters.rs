@@ -1,4 +1,5 @@
-//! Encodes the HTTP filter that looks after the connections of unusual requests: large uploads, and logins that belong to a connection.
+//! Encodes the HTTP filter that looks after the connections of unusual requests: large uploads, logins that belong to a connection, and
+//! requests that the proxy could not deliver.
 //! It matches their headers, so that other requests run none of the filters behind it.
 //! Source: Envoy, `extensions/filters/http/composite/v3/composite.proto`.
 
@@ -33,7 +34,8 @@ use envoy_types::{
 };
 use prost::{Message, Name};
 
-use super::{caller, lingering, listener::http_filter, predicate};
+use super::{caller, lingering, listener::http_filter, predicate, refusal};
+use crate::plan::listener::HttpConnectionManagerPlan;
 
 const FILTER: &str = "ursa.connections";
 /// Matches the length of a body from 100 kB on. A smaller one fits into the client's socket, so the client never writes into a reset.
@@ -41,8 +43,8 @@ const LARGE_BODY: &str = "[0-9]{6,}";
 /// Matches the schemes of `Authorization` that log a connection in, and not a request. Source: RFC 4559, 6.
 const CONNECTION_LOGIN: &str = r"(?i)(NTLM|Negotiate)\C*";
 
-/// Builds the filter. With `separates_logins`, no other caller uses an upstream connection that a caller has logged in.
-pub(super) fn filter(separates_logins: bool) -> HttpFilter {
+/// Builds the filter of a connection manager.
+pub(super) fn filter(http: &HttpConnectionManagerPlan) -> HttpFilter {
     // Envoy removes `Transfer-Encoding` before the filters run. gRPC has no length either, but never uses HTTP/1.
     let not_chunked = [
         (":method", "GET|HEAD"),
@@ -54,12 +56,18 @@ pub(super) fn filter(separates_logins: bool) -> HttpFilter {
         match_type: not_chunked.map(|any| MatchType::NotMatcher(Box::new(any))),
     };
     let uploads = vec![header("content-length", LARGE_BODY), chunked];
-    let login = separates_logins.then(|| {
-        let filters = vec![own_connections(), lingering::filter()];
+    // Only the first match runs, so each has the filters of the later ones.
+    let of_undelivered = Vec::from_iter(http.drains_undelivered.then(refusal::drain_connection));
+    let of_upload = [vec![lingering::filter()], of_undelivered.clone()].concat();
+    let login = http.separates_logins.then(|| {
+        let filters = [vec![own_connections()], of_upload.clone()].concat();
         run(Some(header("authorization", CONNECTION_LOGIN)), filters)
     });
-    let upload = run(predicate::join(uploads, MatchType::OrMatcher), vec![lingering::filter()]);
-    let matchers = login.into_iter().chain([upload]).collect();
+    let upload = run(predicate::join(uploads, MatchType::OrMatcher), of_upload);
+    let undelivered = http
+        .drains_undelivered
+        .then(|| run(Some(refusal::is_undelivered()), of_undelivered));
+    let matchers = login.into_iter().chain([upload]).chain(undelivered).collect();
     let composite = Composite {
         matcher: Some(Matcher {
             matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),

@@ -61,8 +61,9 @@ fn host(endpoint: &EndpointPlan, has_labels: bool) -> LbEndpoint {
         hostname: endpoint.lane.clone().unwrap_or_default(),
         // Give health checks the real address. By default they use the endpoint's first address, which is a dummy for an instance behind an
         // ingress.
-        health_check_config: lane.as_ref().map(|_| HealthCheckConfig {
-            address: Some(address(&endpoint.socket)),
+        health_check_config: (lane.is_some() || endpoint.skips_health_check).then(|| HealthCheckConfig {
+            address: lane.as_ref().map(|_| address(&endpoint.socket)),
+            disable_active_health_check: endpoint.skips_health_check,
             ..HealthCheckConfig::default()
         }),
         ..EndpointMessage::default()

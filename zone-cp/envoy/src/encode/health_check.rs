@@ -13,7 +13,10 @@ use envoy_types::{
             },
             extensions::{
                 health_check::event_sinks::file::v3::HealthCheckEventFileSink,
-                transport_sockets::{raw_buffer::v3::RawBuffer, tls::v3::UpstreamTlsContext},
+                transport_sockets::{
+                    raw_buffer::v3::RawBuffer,
+                    tls::v3::{CommonTlsContext, TlsParameters, UpstreamTlsContext},
+                },
             },
             r#type::v3::{CodecClientType, Int64Range},
         },
@@ -25,12 +28,12 @@ use ursa_model::kind::mesh_external_service::TlsVersion;
 
 use super::{
     cluster::ALPN,
-    common::{boolean, duration, mesh_tls, uint},
+    common::{boolean, duration, mesh_tls, tls_version, uint},
     route::header_options,
 };
 use crate::plan::{
     ClusterPlan, TextMatch,
-    cluster::{CrossZoneHop, HttpVersion},
+    cluster::{CrossZoneHop, HttpVersion, UpstreamTls},
     health_check::{HealthCheckPlan, HealthCheckProbe},
 };
 
@@ -45,10 +48,14 @@ const PROXY_ONLY: &str = "ursa.io/proxy-only";
 /// host has no sidecar, the check only opens a TCP connection.
 pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &ClusterPlan) {
     let is_bare = |check: &HealthCheckPlan| matches!(&check.question, HealthCheckProbe::Tcp { send: None, receive } if receive.is_empty());
-    let Some(tls) = cluster.tls.as_ref().filter(|_| cluster.check.as_ref().is_some_and(is_bare)) else {
+    let is_at_ingress = cluster.leg == Some(CrossZoneHop::FromIngress);
+    if !cluster.check.as_ref().is_some_and(is_bare) || (cluster.tls.is_none() && !is_at_ingress) {
         return;
-    };
-    let (name, config) = if tls.terms.oldest == TlsVersion::V13 && !cluster.has_plain_hosts {
+    }
+    let is_tls_1_3 = |tls: &&UpstreamTls| tls.terms.oldest == TlsVersion::V13 && !cluster.has_plain_hosts;
+    let (name, config) = if is_at_ingress {
+        ("envoy.transport_sockets.tls", pack_any(anonymous_tls()))
+    } else if let Some(tls) = cluster.tls.as_ref().filter(is_tls_1_3) {
         let accept = tls.sans.iter().cloned().map(TextMatch::Exact);
         let mut common = mesh_tls(&tls.identity, &tls.trust, &tls.terms, accept, &[ALPN]);
         common.tls_certificate_sds_secret_configs.clear();
@@ -80,6 +87,24 @@ pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &ClusterPlan)
             config_type: Some(ConfigType::TypedConfig(config)),
         }),
     });
+}
+
+/// Builds the TLS settings of an ingress' check. An ingress has no trust bundle, and needs none: the check sends no data, and the callers
+/// verify the instance themselves.
+fn anonymous_tls() -> UpstreamTlsContext {
+    let tls_params = Some(TlsParameters {
+        tls_minimum_protocol_version: tls_version(TlsVersion::V13),
+        tls_maximum_protocol_version: tls_version(TlsVersion::V13),
+        ..TlsParameters::default()
+    });
+    UpstreamTlsContext {
+        common_tls_context: Some(CommonTlsContext {
+            tls_params,
+            alpn_protocols: vec![ALPN.into()],
+            ..CommonTlsContext::default()
+        }),
+        ..UpstreamTlsContext::default()
+    }
 }
 
 /// Encodes a health check for hosts that speak this HTTP `version`.

@@ -201,7 +201,7 @@ pub(super) fn tls(plan: &DownstreamTls) -> TransportSocket {
 
 pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager {
     // This filter comes first, so that it also sees the requests that a guard refuses.
-    let mut filters = Vec::from_iter(http.peer.map(|_| connection_filters::filter(http.separates_logins)));
+    let mut filters = Vec::from_iter(http.peer.map(|_| connection_filters::filter(http)));
     if http.deny_by_default {
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
     }

@@ -42,6 +42,7 @@ mod outcomes;
 mod outside;
 mod predicate;
 mod rbac;
+pub(crate) mod refusal;
 mod renewal;
 pub(crate) mod request_patterns;
 mod retry_budget;

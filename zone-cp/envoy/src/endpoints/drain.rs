@@ -118,6 +118,7 @@ mod tests {
             other: None,
             lane: None,
             copy: None,
+            skips_health_check: false,
             weight: 1,
             tags: [].into(),
         };

@@ -12,8 +12,8 @@ use crate::{
     Builder,
     guard::{self, Entrance},
     outbound,
-    plan::listener::{ConnectionHandler, FilterChain},
-    policy::tcp_route::TcpTrafficSplit,
+    plan::listener::{ConnectionHandler, FilterChain, TcpProxy},
+    policy::{failover, retry, tcp_route::TcpTrafficSplit},
 };
 
 pub(super) fn chains(
@@ -55,9 +55,33 @@ pub(super) fn chains(
         let mut inbound = with_policies(builder, listener, name);
         if let ConnectionHandler::Tcp(tcp) = &mut inbound.chain.handler {
             tcp.targets = outbound::tcp_targets(&mut builder.plan, &split);
+            adapt_to_backends(builder, &split, tcp);
         }
         guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
         for_host(inbound.chain, &format!("{name}_{host}"), host)
     };
     splits.into_iter().map(chain).collect()
+}
+
+/// Gives a TCP proxy the connection attempts of its backends, and lets the readers of their connections pause.
+fn adapt_to_backends(builder: &mut Builder<'_>, split: &TcpTrafficSplit, tcp: &mut TcpProxy) {
+    let rules = builder.matched.outbound.get(&Kind::MeshRetry);
+    if let Some(rules) = rules.filter(|_| builder.updates_filters_in_place()) {
+        let attempts = split
+            .backends
+            .iter()
+            .map(|backend| retry::connect_attempts(rules, &backend.destination));
+        tcp.max_connect_attempts = attempts.min().flatten();
+        failover::pause_between_attempts(tcp);
+    }
+    for target in &tcp.targets {
+        let http = builder
+            .plan
+            .clusters
+            .get_mut(&target.cluster)
+            .and_then(|cluster| cluster.http.as_mut());
+        if let Some(pings) = http.and_then(|http| http.pings.as_mut()) {
+            pings.ack_timeout = None;
+        }
+    }
 }

@@ -19,11 +19,12 @@ use crate::{
 };
 
 /// HTTP/2 ping settings for a service that runs in only one other zone. Its requests cannot fail over to a different zone, so the timeouts
-/// are longer than those of [`failover::pings`].
+/// are longer than those of [`failover::pings`]. The ingress acknowledges data for a vanished instance, so only a ping finds that: within 10 s.
 const PINGS: Http2Keepalive = Http2Keepalive {
-    interval: Duration::from_secs(10),
+    interval: Duration::from_secs(4),
     timeout: Duration::from_secs(5),
     after_idle: Some(Duration::from_secs(1)),
+    ack_timeout: Some(super::own_zone::ACK_TIMEOUT),
 };
 /// Maximum age of a connection to another zone while one of that zone's ingresses drains. The age is short for two reasons: a load balancer
 /// may still send new connections to the draining ingress for a few seconds, and the ingress shuts down after 30 s.

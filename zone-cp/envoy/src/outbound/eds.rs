@@ -9,7 +9,7 @@ use ursa_zone_world::{changes::ConfigDependencyKey, drains::ZoneDrains, world::M
 
 use crate::{
     ConfigDependencies, ProxyConfigPlan,
-    endpoints::{self, CachedEndpoints, EncodedEndpointCache, Reach},
+    endpoints::{self, CachedEndpoints, EncodedEndpointCache, Reach, reserve::ReserveKind},
     plan::{LoadAssignmentPlan, SharedPlanPart},
     policy::load_balancing::locality::Order,
 };
@@ -22,8 +22,7 @@ pub(crate) struct EdsCluster {
     port: MeshServicePort,
     reach: Reach,
     order: Option<Order>,
-    /// Whether sick instances stay in the cluster, for retries.
-    has_reserve: bool,
+    reserve: ReserveKind,
     /// Whether calls move away from drained zones. An ingress passes on the calls that still come.
     follows_drains: bool,
     /// The parts of the mesh that the cluster's endpoints depend on.
@@ -44,7 +43,7 @@ struct Last {
 }
 
 impl EdsCluster {
-    pub(super) fn new(name: String, to: &DestinationPort<'_>, reach: Reach, order: Option<Order>, has_reserve: bool) -> Self {
+    pub(super) fn new(name: String, to: &DestinationPort<'_>, reach: Reach, order: Option<Order>, reserve: ReserveKind) -> Self {
         let mut reads = ConfigDependencies::default();
         if reach != Reach::Nobody {
             endpoints::note_reads(to, reach, &mut reads);
@@ -55,7 +54,7 @@ impl EdsCluster {
             port: to.port.clone(),
             reach,
             order,
-            has_reserve,
+            reserve,
             follows_drains: true,
             topics: reads.into_topics().into_iter().collect(),
             last: Mutex::default(),
@@ -63,10 +62,10 @@ impl EdsCluster {
     }
 
     /// Returns a cluster of a zone ingress.
-    pub(crate) fn of_ingress(name: String, to: &DestinationPort<'_>, reach: Reach) -> Arc<Self> {
+    pub(crate) fn of_ingress(name: String, to: &DestinationPort<'_>, reach: Reach, reserve: ReserveKind) -> Arc<Self> {
         Arc::new(Self {
             follows_drains: false,
-            ..Self::new(name, to, reach, None, false)
+            ..Self::new(name, to, reach, None, reserve)
         })
     }
 
@@ -104,13 +103,10 @@ impl EdsCluster {
 
     fn shifted(&self, made: &CachedEndpoints, drains: &ZoneDrains) -> SharedPlanPart<LoadAssignmentPlan> {
         let arranged = self.arranged(&made.endpoints);
-        if !self.follows_drains {
-            return arranged;
-        }
-        let shifted = endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
+        let shift = || endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
+        let shifted = self.follows_drains.then(shift).flatten();
         let shifted = shifted.map_or(arranged, SharedPlanPart::from);
-        let with_reserve = self.has_reserve.then(|| endpoints::reserve::add(&shifted, &made.sick));
-        with_reserve.flatten().map_or(shifted, SharedPlanPart::from)
+        endpoints::reserve::add(self.reserve, &shifted, made).map_or(shifted, SharedPlanPart::from)
     }
 
     fn arranged(&self, endpoints: &SharedPlanPart<LoadAssignmentPlan>) -> SharedPlanPart<LoadAssignmentPlan> {

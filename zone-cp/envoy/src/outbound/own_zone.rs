@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use crate::plan::{ClusterPlan, cluster::Http2Keepalive};
 
-/// HTTP/2 pings between two proxies. The kernel of a hung proxy still answers TCP keep-alive. The timeout is long, because it also ends
-/// the streams of a machine that only pauses.
+/// How long a peer's kernel may leave data unacknowledged. The kernel of a slow or paused proxy still acknowledges, and that of a vanished
+/// machine does not. Linux sends data again after 0.2, 0.6, 1.4 and 3 s, so a connection outlives a path that loses everything for 3 s.
+pub(super) const ACK_TIMEOUT: Duration = Duration::from_secs(4);
+/// HTTP/2 pings between two proxies. They give an idle connection data to acknowledge, so that it finds a vanished machine within 10 s. Their
+/// own timeout is long, because it also ends the streams of a proxy that only pauses.
 const PINGS: Http2Keepalive = Http2Keepalive {
-    interval: Duration::from_secs(10),
+    interval: Duration::from_secs(5),
     timeout: Duration::from_secs(10),
     after_idle: Some(Duration::from_secs(1)),
+    ack_timeout: Some(ACK_TIMEOUT),
 };
 
 /// Adds pings to a cluster whose endpoints are all in this zone.

@@ -49,6 +49,9 @@ pub struct EndpointPlan {
     /// Tells apart the endpoints with the same socket and lane. Each has its own connections, for which the ingress chooses an instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<usize>,
+    /// Whether the cluster's health check leaves this host out. It then counts as healthy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_health_check: bool,
     /// The endpoint's weight. At least 1.
     pub weight: u32,
     /// Metadata for load balancing: the Dataplane's labels and the inbound's protocol.
@@ -63,6 +66,7 @@ impl EndpointPlan {
             other: None,
             lane: None,
             copy: None,
+            skips_health_check: false,
             weight: 1,
             tags,
         }

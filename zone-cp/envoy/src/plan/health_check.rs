@@ -27,6 +27,29 @@ pub struct HealthCheckPlan {
     pub question: HealthCheckProbe,
 }
 
+impl HealthCheckPlan {
+    /// Returns the check by which an ingress finds out that a sidecar no longer refuses connections.
+    pub fn of_refusing_sidecars() -> Self {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        Self {
+            interval: INTERVAL,
+            timeout: 3 * INTERVAL,
+            unhealthy_threshold: 1,
+            healthy_threshold: 1,
+            interval_jitter: None,
+            interval_jitter_percent: 0,
+            no_traffic_interval: Some(INTERVAL),
+            event_log: None,
+            logs_all_failures: false,
+            reuse_connection: Some(false),
+            question: HealthCheckProbe::Tcp {
+                send: None,
+                receive: Vec::new(),
+            },
+        }
+    }
+}
+
 /// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum HealthCheckProbe {

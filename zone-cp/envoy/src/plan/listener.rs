@@ -356,6 +356,7 @@ impl HttpConnectionManagerPlan {
             grpc_stats: false,
             marks_undelivered: false,
             marks_broken: false,
+            drains_undelivered: false,
             window: None,
             peer: None,
             separates_logins: false,
@@ -428,6 +429,9 @@ pub struct HttpConnectionManagerPlan {
     /// Whether the proxy also marks a request whose connection broke, and tells a full circuit breaker from a failed connection.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub marks_broken: bool,
+    /// Whether the proxy asks a caller for a new connection after it could not connect to the application.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drains_undelivered: bool,
     /// The HTTP/2 window of a stream, in bytes. `None` leaves Envoy's default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<u32>,

@@ -1,4 +1,4 @@
-//! The default outlier detection of a caller. It ejects an instance that takes no connections, and keeps one that is slow or answers with
+//! The default outlier detection of a caller and of an ingress. It ejects an instance that takes no connections, and keeps one that is slow or answers with
 //! errors, because the other instances may not bear its load.
 //!
 //! Envoy counts a failed connection, a timeout and a reset as the same "local origin failure". So at an HTTP port, consecutive failures
@@ -13,15 +13,22 @@ use ursa_model::{Kind, kind::mesh_circuit_breaker::CircuitBreakerConf};
 use ursa_policy::{DestinationPort, ProxyPolicies};
 
 use super::{failover, retry, timeout};
-use crate::plan::{ClusterPlan, balancer::BalancerPlan, circuit_breaker::OutlierDetectionPlan, protocol::HttpProtocol};
+use crate::{
+    endpoints::reserve::ReserveKind,
+    plan::{ClusterPlan, balancer::BalancerPlan, circuit_breaker::OutlierDetectionPlan, protocol::HttpProtocol},
+};
+
+/// Default connect timeout of a TCP port whose connections are retried. Some connections wait for this long whenever the ejection of a
+/// vanished machine ends. It includes the TLS handshake, so a shorter one would add retries to an overloaded proxy's work.
+const RETRIED_CONNECT: Duration = Duration::from_secs(4);
 
 /// Sets the outlier detection of a port's cluster, unless a policy decides which instances get calls. Call it after the policies are
-/// applied. Returns whether sick instances may stay in the cluster as a reserve for retries.
-pub(crate) fn set_default(matched: &ProxyPolicies, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) -> bool {
+/// applied. Returns the endpoints that the cluster's retries can use as a reserve.
+pub(crate) fn set_default(matched: &ProxyPolicies, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) -> ReserveKind {
     let rules = matched.outbound.get(&Kind::MeshCircuitBreaker);
     let conf: Option<CircuitBreakerConf> = rules.and_then(|rules| rules.get(&to.kri())?.conf());
     if conf.is_some_and(|conf| conf.outlier_detection.is_some()) {
-        return false;
+        return ReserveKind::Empty;
     }
     let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some();
     // A balancer that hashes ignores the priority that a retry asks for.
@@ -41,20 +48,34 @@ pub(crate) fn set_default(matched: &ProxyPolicies, to: &DestinationPort<'_>, clu
             healthy_panic_millionths: Some(failover::PANIC_MILLIONTHS),
             ..failover::outliers()
         });
-        return false;
+        return if is_retried { ReserveKind::AnyRemote } else { ReserveKind::Empty };
     }
-    if cluster.leg.is_some() || cluster.check.is_some() || cluster.fails_on_panic {
-        return false;
+    if cluster.check.is_some() || cluster.fails_on_panic {
+        return ReserveKind::Empty;
     }
-    cluster.breaker.outliers = Some(OutlierDetectionPlan {
+    let is_reconnected = !is_http && retry::repeats_connections(matched, to);
+    if is_reconnected && !timeout::limits_connecting(matched, to) {
+        cluster.connect_timeout = RETRIED_CONNECT;
+    }
+    // At a TCP port of another zone, a host is an ingress. A failed connection may be the fault of one instance behind it.
+    let waits = is_http || cluster.leg.is_some();
+    cluster.breaker.outliers = Some(of_unreachable_hosts(waits));
+    match () {
+        () if is_retried => ReserveKind::Sick,
+        () if is_reconnected => ReserveKind::Refusing,
+        () => ReserveKind::Empty,
+    }
+}
+
+/// Returns the outlier detection that ejects any number of hosts to which no connection can be made. If all are ejected, all get calls.
+/// With `waits`, a host is ejected after an interval without a connection, and otherwise after the first failed one.
+pub(crate) fn of_unreachable_hosts(waits: bool) -> OutlierDetectionPlan {
+    OutlierDetectionPlan {
         interval: Some(Duration::from_secs(2)),
-        base_ejection_time: Some(Duration::from_secs(10)),
-        max_ejection_time: Some(Duration::from_secs(30)),
-        max_ejection_percent: Some(50),
-        split_errors: true,
-        consecutive_local_origin_failure: (!is_http).then_some(2),
-        ejects_unconnected: is_http,
-        ..OutlierDetectionPlan::default()
-    });
-    is_retried
+        consecutive_gateway_failure: None,
+        consecutive_local_origin_failure: (!waits).then_some(1),
+        ejects_unconnected: waits,
+        healthy_panic_millionths: Some(failover::PANIC_MILLIONTHS),
+        ..failover::outliers()
+    }
 }

@@ -49,6 +49,7 @@ pub(crate) fn pings(distance: ZoneDistance) -> Http2Keepalive {
             ZoneDistance::World => Duration::from_secs(2),
         },
         after_idle: None,
+        ack_timeout: None,
     }
 }
 
@@ -78,6 +79,13 @@ pub(super) fn outliers() -> OutlierDetectionPlan {
 pub(crate) fn connect(tcp: &mut TcpProxy) {
     tcp.max_connect_attempts.get_or_insert(NUM_RETRIES + 1);
     tcp.back_off = Some(CONNECT_BACK_OFF);
+}
+
+/// Gives Envoy time to eject a failed host before the next attempt, if a TCP proxy makes several.
+pub(crate) fn pause_between_attempts(tcp: &mut TcpProxy) {
+    if tcp.max_connect_attempts > Some(1) {
+        tcp.back_off = Some(CONNECT_BACK_OFF);
+    }
 }
 
 /// Sends retries to other hosts, unless a policy selects the hosts. With `changes_priority`, they also go to other zones, or to the reserve.

@@ -29,9 +29,7 @@ impl Effect for Retries {
     /// Sets the number of connection attempts of a TCP proxy, including the first one.
     fn outbound(&self, rules: &OutboundResourceRules, destination: &Kri, handler: &mut ConnectionHandler) {
         let ConnectionHandler::Tcp(tcp) = handler else { return };
-        let conf: Option<RetryConf> = rules.get(destination).and_then(|rule| rule.conf());
-        let attempts = conf.and_then(|conf| conf.tcp?.max_connect_attempt);
-        tcp.max_connect_attempts = attempts.filter(|n| *n > 0);
+        tcp.max_connect_attempts = connect_attempts(rules, destination);
         if destination.kind() == Some(Kind::MeshMultiZoneService) {
             failover::connect(tcp);
         }
@@ -48,6 +46,18 @@ impl Effect for Retries {
     fn route(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, over: Option<&Kri>, forward: &mut ForwardAction) {
         forward.retry = of_route(rules, to, over);
     }
+}
+
+/// Returns the connection attempts that the MeshRetry `rules` give a TCP connection to a destination.
+pub(crate) fn connect_attempts(rules: &OutboundResourceRules, destination: &Kri) -> Option<u32> {
+    let conf: RetryConf = rules.get(destination)?.conf()?;
+    conf.tcp?.max_connect_attempt.filter(|n| *n > 0)
+}
+
+/// Whether a failed TCP connection to a port is tried at least twice more.
+pub(super) fn repeats_connections(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> bool {
+    let rules = matched.outbound.get(&Kind::MeshRetry);
+    rules.and_then(|rules| connect_attempts(rules, &to.kri())) > Some(2)
 }
 
 /// Returns the retries of a route to a port. `over` is its MeshHTTPRoute, or `None` for the default route.

@@ -20,6 +20,9 @@ const GATEWAY_IDLE: Duration = Duration::from_secs(2 * 3600);
 /// Default idle timeout of a sidecar's HTTP/1.1 connections to its application. The sidecar must close first, because a request fails if
 /// the application closes just as it is sent. gunicorn closes after 2 s (`--keep-alive`), and Node after 5 s (`keepAliveTimeout`).
 const APPLICATION_IDLE: Duration = Duration::from_secs(1);
+/// Default connect timeout of an ingress. It allows for one lost packet, which Linux sends again after 1 s. The instance's kernel answers
+/// even if its proxy is slow. The ingress must give up before its caller does, in order to try another instance.
+const INGRESS_CONNECT: Duration = Duration::from_millis(1500);
 
 /// Timeouts of a destination, a route or an inbound. Zero switches one off (`connect` is never zero).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +140,12 @@ impl Effect for Timeouts {
     /// are none, it uses the rules for all traffic.
     fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, cluster: &mut ClusterPlan) {
         let conf: Option<MeshTimeoutConf> = rules.for_sni(sni).or_else(|| rules.for_all());
-        let timeout = conf.map_or(TimeoutConf::UNTOUCHED_INBOUND, |conf| TimeoutConf::from(&conf));
+        let stated = conf.as_ref().and_then(|conf| conf.connection_timeout).map(|d| d.0);
+        let mut timeout = conf.map_or(TimeoutConf::UNTOUCHED_INBOUND, |conf| TimeoutConf::from(&conf));
+        // The default policy of a mesh states the timeout of sidecars for all proxies.
+        if stated.is_none_or(|stated| stated == TimeoutConf::UNTOUCHED_INBOUND.connect) {
+            timeout.connect = INGRESS_CONNECT;
+        }
         timeout.set_cluster(None, cluster);
         timeout.set_handler(&mut chain.handler);
     }
@@ -186,6 +194,13 @@ impl Effect for Timeouts {
             http.max_connection_duration = Some(longest.0).filter(|longest| !longest.is_zero());
         }
     }
+}
+
+/// Whether a policy sets the connect timeout of a port.
+pub(super) fn limits_connecting(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> bool {
+    let rules = matched.outbound.get(&Kind::MeshTimeout);
+    let conf: Option<MeshTimeoutConf> = rules.and_then(|rules| rules.get(&to.kri())?.conf());
+    conf.is_some_and(|conf| conf.connection_timeout.is_some())
 }
 
 /// Whether some requests to a port have a request timeout.

@@ -16,7 +16,7 @@ use super::{Port, hash_by_sni};
 use crate::{
     Builder, CONNECT_TIMEOUT,
     encode::tables,
-    endpoints::Reach,
+    endpoints::{Reach, reserve::ReserveKind},
     names,
     outbound::EdsCluster,
     plan::{
@@ -71,7 +71,7 @@ pub(super) fn build(
         }
         let reach = if port.lane_names.is_empty() { Reach::Zone } else { Reach::Lanes };
         let head = tables::head(&port.server_names, port.to.destination.resource().display_name());
-        rows.push((head, EdsCluster::of_ingress(port.kri.clone(), &port.to, reach)));
+        rows.push((head, EdsCluster::of_ingress(port.kri.clone(), &port.to, reach, ReserveKind::Empty)));
     }
     let chains = all.into_iter().enumerate().map(|(number, (server_names, rows))| {
         let name = format!("table-{number}");

@@ -282,6 +282,7 @@ impl AdsServer {
             delays_tcp_routes: meta.delays_tcp_routes,
             lacks_route_filters: meta.lacks_route_filters,
             has_ipv6: meta.has_ipv6,
+            refuses_calls: meta.refuses_calls,
             has_call_log: meta.has_call_log,
             counts_outside: meta.counts_outside,
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),

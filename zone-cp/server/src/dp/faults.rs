@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! POST /faults {"mesh": "default", "name": "db-1", "dataplaneToken": "ey..", "instance": "6f..",
-//!               "inbounds": {"sql": "not-listening"}, "handshakes": [5432],
+//!               "inbounds": {"sql": "not-listening"}, "refusing": ["sql"], "handshakes": [5432],
 //!               "addressLost": false, "collectorFailing": false, "capturesAll": false}               204
 //! ```
 //! Errors: 401 for a wrong token, 404 in Kubernetes (where the kubelet decides about readiness), and 503 if the sidecar should retry.
@@ -45,6 +45,8 @@ struct Report {
     instance: String,
     /// The faults of the application, by the section name of the inbound.
     inbounds: BTreeMap<String, InboundPortFault>,
+    /// The section names of the inbounds that the sidecar has told its Envoy to close.
+    refusing: BTreeSet<String>,
     handshakes: BTreeSet<u32>,
     /// Whether the machine lacks the Dataplane's address.
     address_lost: bool,
@@ -68,7 +70,7 @@ async fn take(State((registrar, connections)): State<(DataplaneRegistrar, ProxyR
     if registrar.in_pods {
         return (StatusCode::NOT_FOUND, "in Kubernetes, the readiness of the Pod applies").into_response();
     }
-    let report: Report = match long_poll::read(&body) {
+    let mut report: Report = match long_poll::read(&body) {
         Ok(report) => report,
         Err(answer) => return answer,
     };
@@ -89,6 +91,10 @@ async fn take(State((registrar, connections)): State<(DataplaneRegistrar, ProxyR
     let Some(stored) = stored.filter(|_| !is_replaced) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "this sidecar is not connected here now").into_response();
     };
+    // An Envoy that got its bootstrap from an older zone has nothing to refuse with.
+    if !connected.get(&proxy).is_some_and(|c| c.new.refuses_calls) {
+        report.refusing.clear();
+    }
     if let Some(op) = phase::relabel(stored, labels(stored, &report)) {
         if !matches!(registrar.store_atomic(vec![op]).await, Ok(Ok(_))) {
             return (StatusCode::SERVICE_UNAVAILABLE, "the report was not stored").into_response();
@@ -109,6 +115,8 @@ fn labels(stored: &Resource, report: &Report) -> Labels {
         .filter_map(|i| Some(report.inbounds.get(&i.section())?.label(i.port)));
     let failing = inbounds.iter().filter(|i| report.handshakes.contains(&i.port));
     let all = faults.chain(failing.map(|i| proxy_faults::handshakes_label(i.port)));
+    let refusing = inbounds.iter().filter(|i| report.refusing.contains(&i.section()));
+    let all = all.chain(refusing.map(|i| proxy_faults::refusing_label(i.port)));
     let of_proxy = [
         report.address_lost.then_some(ADDRESS_LOST),
         report.collector_failing.then_some(COLLECTOR_FAILING),

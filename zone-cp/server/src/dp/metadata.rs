@@ -37,6 +37,10 @@ pub(super) const CALL_LOG: &str = "ursa.callLog";
 /// Node metadata key of an Envoy that counts callers without a sidecar. It is set at the bootstrap, because an upgrade of the zone must
 /// not replace the chains of a running Envoy.
 pub(super) const COUNTS_OUTSIDE: &str = "ursa.countsOutside";
+/// Node metadata key of an Envoy whose inbounds refuse the calls that they cannot deliver. It is set at the bootstrap, like [`COUNTS_OUTSIDE`].
+pub(super) const REFUSES_CALLS: &str = "ursa.refusesCalls";
+/// Feature flag of a sidecar that tells its Envoy which applications refuse connections.
+pub(super) const REFUSES_CALLS_FEATURE: &str = "feature-refuses-calls";
 /// Node metadata key of an Envoy whose bootstrap fits the listeners' defaults for each kind of peer.
 pub(super) const PEER_DEFAULTS: &str = "ursa.peerDefaults";
 /// Node metadata key of the proxy's memory limit, in bytes. 0 means that it is not known.
@@ -76,6 +80,8 @@ pub struct NodeMetadata {
     pub has_edge_socket_options: bool,
     /// Whether Envoy should count the outcomes of calls. The sidecar must read these counters, and its Envoy version must support them.
     pub counts_outcomes: bool,
+    /// Whether the proxy's bootstrap has [`REFUSES_CALLS`].
+    pub refuses_calls: bool,
     /// Whether the proxy's bootstrap has [`CALL_LOG`].
     pub has_call_log: bool,
     /// Whether the sidecar reports the calls of callers without a sidecar.
@@ -170,6 +176,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         binds_outbounds: has_feature(BINDS_OUTBOUNDS),
         counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
         counts_outside: text(fields, COUNTS_OUTSIDE).is_some(),
+        refuses_calls: text(fields, REFUSES_CALLS).is_some(),
         has_call_log: text(fields, CALL_LOG).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),

@@ -3,7 +3,7 @@
 //! Invariant: nobody connects to an application that is seen listening, because some servers block a host that connects without logging in.
 //! A missing socket alone proves nothing, because the application may be on another machine or behind NAT. So a connection confirms it.
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 
@@ -26,6 +26,8 @@ pub(super) enum Fault {
 pub(super) struct Application {
     pub(super) address: SocketAddr,
     pub(super) fault: Option<Fault>,
+    /// Whether the application refused a connection at the last check.
+    pub(super) refuses: bool,
     /// Length of the accept queue at the last check. `None` if no listening socket was seen.
     waiting: Option<u32>,
     /// The ids of the connections that waited at the last check.
@@ -41,6 +43,7 @@ impl Application {
         Self {
             address,
             fault: None,
+            refuses: false,
             waiting: None,
             queue: BTreeSet::new(),
             stalled_checks: 0,
@@ -59,12 +62,17 @@ impl Application {
         self.has_new_failures |= failures > std::mem::replace(&mut self.failures, failures);
     }
 
+    /// Whether one of these sockets takes the application's connections.
+    pub(super) fn listens(&self, listeners: &[Listener]) -> bool {
+        let is_own = |one: &Listener| one.address.port() == self.address.port() && is_covered(self.address.ip(), one.address);
+        listeners.iter().any(is_own)
+    }
+
     /// Updates the state from the listening sockets. Returns a suspected fault, which the caller must confirm by connecting.
     pub(super) fn check(&mut self, listeners: &[Listener]) -> Option<Fault> {
         let (ip, port) = (self.address.ip(), self.address.port());
         let at_port = || listeners.iter().filter(|one| one.address.port() == port);
-        // The IPv6 wildcard usually accepts IPv4 too.
-        let covers = |own: SocketAddr| own.ip() == ip || (own.ip().is_unspecified() && (own.is_ipv6() || ip.is_ipv4()));
+        let covers = |own: SocketAddr| is_covered(ip, own);
         let queues = at_port().filter(|one| covers(one.address)).map(|one| one.waiting);
         let before = std::mem::replace(&mut self.waiting, queues.reduce(u32::saturating_add));
         let has_new_failures = std::mem::take(&mut self.has_new_failures);
@@ -87,6 +95,11 @@ impl Application {
         let fault = if is_on_loopback { Fault::LoopbackOnly } else { Fault::NotListening };
         (before.is_some() || has_new_failures || self.fault.is_some()).then_some(fault)
     }
+}
+
+/// Whether a socket that listens at `own` takes connections to `ip`. The IPv6 wildcard usually accepts IPv4 too.
+fn is_covered(ip: IpAddr, own: SocketAddr) -> bool {
+    own.ip() == ip || (own.ip().is_unspecified() && (own.is_ipv6() || ip.is_ipv4()))
 }
 
 #[cfg(test)]

@@ -141,7 +141,7 @@ fn route_overrides_request_timeouts_and_inherits_the_rest() {
 
 #[test]
 fn chains_of_zone_proxies_are_chosen_by_sni() {
-    let named = json!({"matches": [{"sni": {"type": "Exact", "value": "a"}}], "default": {"connectionTimeout": "1s"}});
+    let named = json!({"matches": [{"sni": {"type": "Exact", "value": "a"}}], "default": {"connectionTimeout": "2s"}});
     let common = json!({"default": {"connectionTimeout": "9s", "idleTimeout": "8s"}});
     let of = |rules: Value, sni: &str| {
         let (chain, cluster) = made::ingress(&of_rules(rules), sni);
@@ -150,8 +150,13 @@ fn chains_of_zone_proxies_are_chosen_by_sni() {
         };
         (cluster.connect_timeout.as_secs(), tcp.idle_timeout.map(|idle| idle.as_secs()))
     };
-    assert_eq!(of(json!([named]), "b"), (10, None));
-    assert_eq!(of(json!([named]), "a"), (1, None));
+    assert_eq!(of(json!([named]), "b"), (1, None));
+    assert_eq!(
+        of(json!([{"default": {"connectionTimeout": "10s"}}]), "b"),
+        (1, None),
+        "the default policy"
+    );
+    assert_eq!(of(json!([named]), "a"), (2, None));
     assert_eq!(of(json!([common, named]), "b"), (9, Some(8)));
-    assert_eq!(of(json!([common, named]), "a"), (1, None));
+    assert_eq!(of(json!([common, named]), "a"), (2, None));
 }

@@ -178,7 +178,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
 
 /// Marks the node with the keys of the features that are on. These features need a runtime layer that the sidecar can change through
 /// Envoy's admin interface.
-fn add_switches(config: &mut Value, features: [(&str, bool); 3]) {
+fn add_switches(config: &mut Value, features: [(&str, bool); 4]) {
     for (key, _) in features.iter().filter(|(_, is_on)| *is_on) {
         config["node"]["metadata"][key] = "1".into();
     }
@@ -314,12 +314,14 @@ pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered
     let calls_pods = bootstrap.registrar.in_pods
         && registered.spec.networking.transparent_proxying.is_some()
         && request.features.iter().any(|feature| feature == on_demand::PODS_FEATURE);
+    let refuses_calls = has_peer_defaults && request.features.iter().any(|feature| feature == metadata::REFUSES_CALLS_FEATURE);
     add_switches(
         &mut config,
         [
             (metadata::ON_DEMAND, is_on_demand),
             (metadata::CALL_LOG, has_call_log),
             (metadata::CALLS_PODS, calls_pods),
+            (metadata::REFUSES_CALLS, refuses_calls),
         ],
     );
     match hds {

@@ -19,6 +19,7 @@ fn endpoint(last: u8, node: &str) -> EndpointPlan {
         other: None,
         lane: None,
         copy: None,
+        skips_health_check: false,
         weight: 1,
         tags: BTreeMap::from([("node".to_owned(), node.to_owned())]),
     }
