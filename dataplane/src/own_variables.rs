@@ -27,7 +27,11 @@ pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, St
     for name in [ADDRESS, HOSTNAME] {
         if template.contains(name) && !variables.contains_key(name) {
             let value = match name {
-                ADDRESS => address(&config.proxy.control_plane.addresses),
+                ADDRESS => address(&config.proxy.control_plane.addresses).or_else(|error| {
+                    // The name of a stopped container does not resolve.
+                    let last = config.proxy.last_address();
+                    last.map(|address| address.to_string()).ok_or(error)
+                }),
                 _ => hostname(),
             };
             variables.insert(name.to_owned(), value.map_err(|source| OwnVariableError { name, source })?);

@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testing::{BODY, CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap};
+use testing::{BODY, CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap, with_ads};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use ursa_runtime::TaskGroup;
@@ -28,6 +28,7 @@ struct Pod {
     dir: TempDir,
     _tasks: TaskGroup,
     app: FakeApp,
+    cp: FakeControlPlane,
     arguments: Vec<String>,
     ready: SocketAddr,
     inbound: SocketAddr,
@@ -85,6 +86,7 @@ impl Pod {
             dir,
             _tasks: tasks,
             app,
+            cp,
             ready,
             inbound,
             inbound_tcp,
@@ -278,4 +280,44 @@ async fn blocked_standard_output_stalls_neither_calls_nor_the_exit() {
             .unwrap()
             .success()
     );
+}
+
+#[tokio::test]
+async fn restarted_container_starts_without_its_zone_and_gets_its_token_later() {
+    let add_ads = |bootstrap: &mut Value| *bootstrap = serde_json::from_str(&with_ads(&bootstrap.to_string())).unwrap();
+    let Some(mut pod) = Pod::new(add_ads).await else { return };
+    let dns = network::next_port();
+    pod.arguments
+        .extend(["--dns-enabled=true".to_owned(), format!("--dns-proxy-port={dns}")]);
+    pod.cp.give_names("1", &[("backend.svc.mesh.local", "241.0.0.1")]);
+    let mut program = pod.start().await;
+    wait::until("Envoy is ready", async || program.output().contains("Envoy is ready")).await;
+    terminate(program.pid());
+    assert!(program.ended().await.success());
+    let stored = std::fs::read(pod.dir.path().join("w/stored-config")).unwrap();
+    assert!(!String::from_utf8_lossy(&stored).contains(TOKEN));
+
+    // Nothing listens at the control plane's new address.
+    let (away, real) = (network::next_address(), pod.cp.url.trim_start_matches("https://").to_owned());
+    pod.arguments.retain(|argument| !argument.starts_with("--cp-address"));
+    pod.arguments.push(format!("--cp-address=https://{away}"));
+    let program = pod.start().await;
+    assert!(program.output().contains("starting from the stored configuration"));
+    assert!(get(pod.inbound, "/").await.unwrap().ends_with(BODY));
+    let secret = || std::fs::read_to_string(pod.dir.path().join("w/token.json")).unwrap();
+    assert!(!secret().contains(TOKEN));
+
+    let (listener, asked) = (
+        tokio::net::TcpListener::bind(away).await.unwrap(),
+        pod.cp.requests_for_names().len(),
+    );
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(&real).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    wait::until("a request for names", async || pod.cp.requests_for_names().len() > asked).await;
+    assert!(pod.cp.requests_for_names().iter().all(|request| request["dataplaneToken"] == TOKEN));
+    assert!(secret().contains(TOKEN));
 }

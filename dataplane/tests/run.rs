@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap};
+use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap, with_ads};
 use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
 use ursa_runtime::{TaskExitPolicy, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
@@ -191,7 +191,11 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
     let site = Site::new().await;
     let (app, listen, dns) = (FakeApp::start(&site.tasks).await, network::next_address(), network::next_port());
     let cp = site
-        .control_plane(CannedReply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
+        .control_plane(CannedReply::bootstrap(&with_ads(&static_bootstrap(
+            &site.socket(),
+            listen,
+            app.address,
+        ))))
         .await;
     let more = ["--transparent-proxy".to_owned(), format!("--dns-proxy-port={dns}")];
     let mut program = site.run_with(&cp, &envoy, &more);
@@ -217,7 +221,6 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
         resolve(dns, backend).await == Some([241, 0, 0, 2])
     })
     .await;
-    assert!(!site.is_ready().await);
 }
 
 #[tokio::test]

@@ -25,6 +25,7 @@ mod rollouts;
 mod scale;
 mod scenarios;
 mod settings;
+mod stored_config;
 mod streams;
 mod together;
 mod traffic;

@@ -180,7 +180,7 @@ async fn first_calls_to_on_demand_services_succeed_and_apply_policies_once() {
         Vec::from_iter((calls != [50; 4]).then(|| picture.to_string()))
     })
     .await;
-    assert_eq!(web.number(&mesh, "cluster_manager.active_clusters").await, 3 + 2 + 5 * 4 + 4);
+    assert_eq!(web.number(&mesh, "cluster_manager.active_clusters").await, 4 + 2 + 5 * 4 + 4);
 
     let heap = web.number(&mesh, "fixed_heap.pressure").await;
     assert!((1..90).contains(&heap), "{heap} % of the memory limit");
@@ -215,9 +215,9 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
         has_names,
     )
     .await;
-    let names = mesh.clouds.paths.data.join("web-2/names.json");
+    let names = mesh.clouds.paths.data.join("web-2/stored-config");
     wait::until("web-2 has the name", async || {
-        std::fs::read_to_string(&names).is_ok_and(|text| text.contains("a.svc"))
+        std::fs::read(&names).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("a.svc"))
     })
     .await;
 
@@ -275,7 +275,7 @@ async fn address_scan_is_limited_with_and_without_the_zone() {
     let waited = first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await;
     scan(&mesh, [242, 2, 0, 0]).await;
     assert_eq!(first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await, waited);
-    assert!(first.number(&mesh, "cluster_manager.active_clusters").await <= 256 + 10);
+    assert!(first.number(&mesh, "cluster_manager.active_clusters").await <= 256 + 11);
 
     let second = Web::start(&mut mesh, 2).await;
     mesh.clouds.signal("east", Signal::SIGKILL).unwrap().wait().await.unwrap();

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! control plane ── POST /names ──▶ table ──▶ resolver at 127.0.0.1 and ::1 ◀── queries that were redirected here
-//!                                    │              └──▶ nameservers of resolv.conf: all other names
-//!                                    └──▶ names.json: for the next start
+//! stored configuration ──────────────▲              └──▶ nameservers of resolv.conf: all other names
 //! ```
 //! The table of names is replaced as a whole, and the next query uses the new table. It stays in use while the control plane is
 //! unreachable. If destinations are loaded on demand, the table has only the names that the workload calls, and the resolver asks the
@@ -27,7 +26,6 @@ use ursa_runtime::throttle::LogThrottle;
 use ursa_runtime::{CancellationToken, ReadinessGuard, TaskExitPolicy, heartbeat, serve};
 
 mod forward;
-mod kept;
 mod nameservers;
 mod server;
 mod table;
@@ -35,7 +33,6 @@ mod table;
 mod tests;
 
 use forward::Forward;
-use kept::NamesCache;
 use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
@@ -67,10 +64,9 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
         info!(addresses = ?sockets.addresses, "DNS proxy for mesh names is listening");
         let metrics = Metrics::default();
         metrics.register(&mut context.registry.lock());
-        let kept = context.kept_dir.as_deref().map(|dir| NamesCache::new(dir, context.names.proxy()));
         let publisher = Publisher::new(metrics.clone());
-        if let Some(names) = kept.as_ref().and_then(NamesCache::read) {
-            publisher.publish_kept(&names);
+        if let Some(names) = context.names.stored_names() {
+            publisher.publish(&names);
         }
         let resolver = Arc::new(Resolver {
             table: publisher.table.subscribe(),
@@ -91,12 +87,6 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
             context.tasks.spawn("dns-tcp", TaskExitPolicy::Shutdown, |cancel| {
                 context.sockets.in_turn(cancel.clone(), resolver.tcp(listener, cancel))
             });
-        }
-        if let Some(kept) = kept {
-            let newest = publisher.newest.subscribe();
-            context
-                .tasks
-                .spawn("names-kept", TaskExitPolicy::Ignore, |cancel| kept.follow(newest, cancel));
         }
         let (tasks, not_ready) = (context.tasks.clone(), context.not_ready("the names of the mesh"));
         tasks.spawn("names", TaskExitPolicy::Ignore, |cancel| {
@@ -120,12 +110,12 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
         return; // the supervisor ended before Envoy started
     }
     let changed = |names| {
-        publisher.publish(names);
+        publisher.publish(&names);
         waiting.lock().take();
     };
     let patience = async {
         Deadline::after(FIRST_TABLE).passed().await;
-        // If no DNS names are cached, the application's first calls would fail. The control plane may just be slow, so stay unready until
+        // If no DNS names are stored, the application's first calls would fail. The control plane may just be slow, so stay unready until
         // it either sends names or refuses to send them.
         if waiting.lock().is_some() && publisher.table.borrow().is_none() {
             envoy_is_ready(&context.phases, &cancel).await;
@@ -158,11 +148,9 @@ async fn envoy_is_ready(phases: &watch::Receiver<SupervisorPhase>, cancel: &Canc
     }
 }
 
-/// Publishes each new table to the resolver and to the cache on disk.
+/// Publishes each new table to the resolver.
 struct Publisher {
     table: watch::Sender<Option<Arc<Table>>>,
-    /// The latest names from the control plane, for the cache. `None` until the first ones arrive.
-    newest: watch::Sender<Option<Arc<DnsTable>>>,
     metrics: Metrics,
 }
 
@@ -170,20 +158,14 @@ impl Publisher {
     fn new(metrics: Metrics) -> Self {
         Self {
             table: watch::Sender::new(None),
-            newest: watch::Sender::new(None),
             metrics,
         }
     }
 
-    fn publish_kept(&self, names: &DnsTable) {
+    fn publish(&self, names: &DnsTable) {
         let table = Table::new(names);
         self.metrics.names.set(i64::try_from(table.len()).unwrap_or(i64::MAX));
         self.table.send_replace(Some(Arc::new(table)));
-    }
-
-    fn publish(&self, names: DnsTable) {
-        self.publish_kept(&names);
-        self.newest.send_replace(Some(Arc::new(names)));
     }
 }
 

@@ -100,7 +100,7 @@ impl Site {
     }
 
     fn publish(&self, ips: &[&str]) {
-        self.publisher.publish(DnsTable {
+        self.publisher.publish(&DnsTable {
             partial: false,
             ttl: 30,
             records: vec![DnsRecord {

@@ -2,6 +2,8 @@
 //! its configuration, or has waited 15 s in vain for routes, endpoints or certificates. Source: Envoy, `initial_fetch_timeout` in
 //! `source/extensions/config_subscription/grpc/grpc_subscription_impl.cc`.
 //!
+//! After a start from the stored configuration, it is enough that Envoy has accepted all of that.
+//!
 //! A later refusal does not make the proxy unready, because Envoy keeps its earlier configuration.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tracing::warn;
@@ -52,10 +55,10 @@ impl Acceptance {
         if phases.wait_for(|phase| !matches!(phase, SupervisorPhase::Starting)).await.is_err() {
             return;
         }
-        let (mut not_ready, done) = (Some(not_ready), CancellationToken::new());
+        let (not_ready, done) = (Mutex::new(Some(not_ready)), CancellationToken::new());
         let changed = |Answer { serves, refusal }: Answer| {
             self.0.store(refusal.is_some(), Ordering::Release);
-            not_ready.take_if(|_| serves);
+            not_ready.lock().take_if(|_| serves);
             match refusal {
                 _ if serves && !is_ingress => done.cancel(),
                 Some(reason) if serves => warn!(reason, "this ingress serves without a part of its configuration"),
@@ -63,7 +66,17 @@ impl Acceptance {
                 None => {}
             }
         };
-        done.run_until_cancelled(feed.follow_acceptance(changed)).await;
+        let restored = async {
+            feed.store().restored().await;
+            not_ready.lock().take();
+            if is_ingress {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            _ = done.run_until_cancelled(feed.follow_acceptance(changed)) => {}
+            () = restored => {}
+        }
         self.0.store(false, Ordering::Release);
     }
 }

@@ -114,6 +114,17 @@ pub struct ProxyArgs {
     #[arg(long, alias = "config-dir", value_name = "DIR", env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_parser = path(), help_heading = "Envoy")]
     pub work_dir: Option<PathBuf>,
 
+    /// Folder for the stored configuration, which should survive a reboot [default: $STATE_DIRECTORY, else --work-dir]
+    #[arg(long, value_name = "DIR", value_parser = path(), help_heading = "Envoy")]
+    pub state_dir: Option<PathBuf>,
+
+    #[arg(long = "state-dir-default", hide = true, env = "STATE_DIRECTORY")]
+    state_dir_default: Option<String>,
+
+    /// Store what Envoy has accepted, and start from it when no control plane answers; needs --work-dir [default: true]
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Envoy")]
+    pub store_config: Option<bool>,
+
     /// On SIGTERM: longest wait for connections to end before they are cut [default: 30s]
     #[arg(long, value_name = "DURATION", env = "KUMA_DATAPLANE_DRAIN_TIME", value_parser = ursa_runtime::config::parse_duration, help_heading = "Stopping")]
     pub drain_time: Option<Duration>,
@@ -165,6 +176,10 @@ impl ProxyArgs {
             envoy: given_path(&self.envoy_default).cloned(),
             host_ip: given(&self.host_ip).map(str::to_owned),
             hot_restart: None,
+            // Source: systemd.exec(5), "$STATE_DIRECTORY", which joins several paths by colons.
+            state_dir: given(&self.state_dir_default)
+                .and_then(|paths| paths.split(':').next())
+                .map(PathBuf::from),
         }
     }
 
@@ -220,6 +235,8 @@ impl ProxyArgs {
                 "concurrency": self.concurrency,
             },
             "work_dir": given_path(&self.work_dir),
+            "state_dir": given_path(&self.state_dir),
+            "store_config": self.store_config,
             "drain": {"time": duration(self.drain_time), "quiet": duration(self.drain_quiet)},
             "readiness": {"address": self.readiness_address, "port": self.readiness_port},
             "diagnostics_address": self.diagnostics_address,

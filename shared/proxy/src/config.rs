@@ -12,7 +12,7 @@ use ursa_runtime::error::ErrorChain;
 use ursa_runtime::{telemetry, tls};
 
 use crate::control_plane::ControlPlaneAddress;
-use crate::{host, token};
+use crate::{host, stored, token};
 
 /// The levels that Envoy's `--log-level` accepts.
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
@@ -20,7 +20,7 @@ pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", 
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Settings of one proxy.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProxyConfig {
     /// How to reach the zone control plane, which provides Envoy's bootstrap configuration.
@@ -42,6 +42,10 @@ pub struct ProxyConfig {
     /// Folder for the bootstrap, sockets and Envoy's log, created with mode 0700 if missing. If unset, a temporary folder is used and removed at
     /// exit. Keep the path short: a unix socket's path holds at most 107 bytes.
     pub work_dir: Option<PathBuf>,
+    /// Folder for the stored configuration, created with mode 0700 if missing. Default: systemd's `$STATE_DIRECTORY`, else `work_dir`.
+    pub state_dir: Option<PathBuf>,
+    /// Whether the proxy stores what Envoy has accepted, and starts from it when no control plane answers. It needs `work_dir`. Default true.
+    pub store_config: bool,
     /// Settings for draining and stopping the proxy.
     pub drain: DrainConfig,
     /// Address of the readiness endpoint.
@@ -50,6 +54,28 @@ pub struct ProxyConfig {
     pub diagnostics_address: Option<SocketAddr>,
     /// Logging of our own process.
     pub telemetry: telemetry::Config,
+}
+
+impl Default for ProxyConfig {
+    fn default() -> Self {
+        Self {
+            control_plane: ControlPlaneConfig::default(),
+            token: None,
+            token_file: None,
+            account_token_file: None,
+            spire_socket_path: None,
+            app_probe_port: None,
+            app_probes: Vec::new(),
+            envoy: EnvoyConfig::default(),
+            work_dir: None,
+            state_dir: None,
+            store_config: true,
+            drain: DrainConfig::default(),
+            readiness: ReadinessConfig::default(),
+            diagnostics_address: None,
+            telemetry: telemetry::Config::default(),
+        }
+    }
 }
 
 /// How to reach the zone control plane, which provides Envoy's bootstrap configuration.
@@ -203,6 +229,9 @@ impl ProxyConfig {
         problems.check(self.spire_socket_path.as_ref().is_none_or(is_socket), || {
             "spire_socket_path must begin with a slash, and have at most 107 bytes".to_owned()
         });
+        problems.check(self.state_dir.is_none() || self.work_dir.is_some(), || {
+            "state_dir needs work_dir, because the stored configuration names sockets in that folder".to_owned()
+        });
         let level = self.envoy.log_level.as_str();
         problems.check(LOG_LEVELS.contains(&level), || {
             format!("envoy.log_level: {level:?} is none of {}", LOG_LEVELS.join(", "))
@@ -217,6 +246,17 @@ impl ProxyConfig {
         if let Err(problem) = self.telemetry.check() {
             problems.check(false, || problem);
         }
+    }
+
+    /// Returns the folder of the stored configuration. A proxy with a temporary working folder has none.
+    pub(crate) fn state_folder(&self) -> Option<PathBuf> {
+        let work_dir = self.work_dir.as_ref()?;
+        std::path::absolute(self.state_dir.as_ref().unwrap_or(work_dir)).ok()
+    }
+
+    /// Returns the address that the proxy had in its last run, if this machine still has it. Reads the stored configuration.
+    pub fn last_address(&self) -> Option<IpAddr> {
+        stored::last_address(&self.state_folder().filter(|_| self.store_config)?)
     }
 
     /// Maximum duration of a graceful shutdown: the drain, Envoy's exit and a margin.

@@ -6,6 +6,7 @@
 //! ```text
 //! program::run ── tasks ──> Supervisor ── control_plane::Client ──> POST https://<cp>/bootstrap
 //!      │                        │─────── envoy::Process  (a thread of its own forks, waits, reaps)
+//!      │                        │─────── ads_relay       (stores what Envoy accepts, and replays it without a control plane)
 //!      │                        │─────── Admin           (unix socket: ready, healthcheck/fail, stats)
 //!      │                        │─────── hot_restart     (a new process takes over, with a new Envoy)
 //!      │                        └─────── readiness       (GET /ready for probes)
@@ -21,6 +22,7 @@
 
 mod acceptance;
 pub mod admin;
+mod ads_relay;
 mod app_probes;
 pub mod args;
 pub mod call_log;
@@ -38,6 +40,7 @@ mod pipe;
 pub mod pre_stop;
 pub mod program;
 pub mod readiness;
+pub mod stored;
 pub mod supervisor;
 #[cfg(test)]
 mod testing;

@@ -14,6 +14,12 @@ pub struct SupervisorMetrics {
     pub drain_connections_cut: Counter,
     /// Lines of Envoy's log that did not reach the container's standard output.
     pub log_lines_dropped: Counter,
+    /// 1 from a start from the stored configuration until a control plane answers.
+    pub stored_config_in_use: Gauge,
+    /// 1 if this process has started from the stored configuration.
+    pub stored_config_starts: Counter,
+    /// Failed attempts to store the configuration.
+    pub stored_config_write_failures: Counter,
 }
 
 impl SupervisorMetrics {
@@ -34,6 +40,21 @@ impl SupervisorMetrics {
             "proxy_log_lines_dropped",
             "Lines of Envoy's log that did not reach the container's standard output",
             self.log_lines_dropped.clone(),
+        );
+        registry.register(
+            "proxy_stored_config_in_use",
+            "1 from a start from the stored configuration until a control plane answers",
+            self.stored_config_in_use.clone(),
+        );
+        registry.register(
+            "proxy_stored_config_starts",
+            "Starts from the stored configuration",
+            self.stored_config_starts.clone(),
+        );
+        registry.register(
+            "proxy_stored_config_write_failures",
+            "Failed attempts to store the configuration",
+            self.stored_config_write_failures.clone(),
         );
     }
 }

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::State;
+use axum::middleware::map_response_with_state;
+use axum::response::Response;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -22,6 +25,7 @@ use ursa_runtime::{
 };
 
 use crate::acceptance::Acceptance;
+use crate::ads_relay;
 use crate::app_probes;
 use crate::call_log::{self, ActiveTaps, OutsideHosts};
 use crate::config::{LoadedConfigFiles, ProxyConfig};
@@ -34,6 +38,7 @@ use crate::mesh_metric;
 use crate::metrics::SupervisorMetrics;
 use crate::pre_stop;
 use crate::readiness::{self, SupervisorPhase};
+use crate::stored::ConfigStore;
 use crate::supervisor::{EnvoySupervisor, ProxySpec};
 use crate::token::DataplaneToken;
 
@@ -42,6 +47,8 @@ use crate::token::DataplaneToken;
 const STAGES: usize = 1;
 /// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
+/// The file in the working folder in which releases before 0.7 kept the DNS names.
+const OLD_NAMES_FILE: &str = "names.json";
 /// Grace period for shutting down the probe and diagnostics listeners. It is short, because their requests finish quickly.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
@@ -88,6 +95,8 @@ pub struct HostEnvironment {
     pub host_ip: Option<String>,
     /// Allows hot restarts. A replaced process keeps its connections for at most this long.
     pub hot_restart: Option<Duration>,
+    /// The first path in `$STATE_DIRECTORY`, which is the default of the state folder.
+    pub state_dir: Option<PathBuf>,
 }
 
 /// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
@@ -103,8 +112,6 @@ pub struct CompanionContext {
     pub names: DnsTableWatcher,
     /// The working folder, which holds the sockets that Envoy shares with this process.
     pub work_dir: PathBuf,
-    /// The working folder, if it persists across restarts of the proxy. `None` for a temporary folder.
-    pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
     pub phases: watch::Receiver<SupervisorPhase>,
     /// Opens the listening sockets, so that they survive a hot restart.
@@ -157,6 +164,7 @@ pub fn run(
 ) -> BoxFuture<'static, Result<ExitStatus, Error>> {
     Box::pin(async move {
         tls::install_provider();
+        config.state_dir = config.state_dir.or(host.state_dir);
         let rotations = signal(SignalKind::user_defined1()).map_err(Error::Runtime)?;
         spec.dynamic_metadata.extend(host.host_ip.map(|ip| (HOST_IP.to_owned(), ip)));
         let LoadedConfigFiles {
@@ -176,9 +184,6 @@ pub fn run(
             max_duration: config.control_plane.retry_max_duration,
         };
         let client = ControlPlaneClient::new(control_planes, &trusted_ca, retry, metrics.bootstrap_retries.clone())?;
-        if let Some(file) = &config.account_token_file {
-            token = Some(exchange_token(&client, &spec, file).await?);
-        }
         if host.hot_restart.is_some() && config.work_dir.is_none() {
             return Err(Error::HotRestart(std::io::Error::other("--hot-restart needs --work-dir")));
         }
@@ -187,6 +192,11 @@ pub fn run(
         let sockets = hot_restart.as_ref().map(|hot| hot.sockets()).unwrap_or_default();
         let retired = hot_restart.as_ref().map(|hot| hot.retired()).unwrap_or_default();
         let folder = Folder::open(config.work_dir.as_deref(), &sockets)?;
+        let has_token = token.is_some() || config.account_token_file.is_some();
+        let client = client.with_store(open_store(&config, spec.identity(&folder.path, has_token), &folder.path, &metrics));
+        if let Some(file) = &config.account_token_file {
+            token = exchange_token(&client, &spec, file).await?;
+        }
         let token = DataplaneToken::new(token);
 
         let tasks = TaskGroup::new();
@@ -207,19 +217,27 @@ pub fn run(
         } else {
             axum::Router::new()
         };
-        let ready = readiness::router(phases.clone(), beside.clone()).merge(accepted);
+        let ready = readiness::router(phases.clone(), beside.clone());
+        let ready = ready
+            .layer(map_response_with_state(client.store().clone(), store_before_ready))
+            .merge(accepted);
         serve_all(&config, &late, &sockets, ready, router)?;
 
         if let Some(file) = token_file {
             let (token, folder) = (token.clone(), folder.path.clone());
             late.spawn("token", TaskExitPolicy::Ignore, |cancel| token.follow(file, folder, cancel));
         }
+        if let Some(file) = config.account_token_file.clone().filter(|_| token.get().is_none()) {
+            let exchange = client.exchange_token_later([&spec.mesh, &spec.name], file, token.clone(), &folder.path);
+            late.spawn("token", TaskExitPolicy::Ignore, |cancel| async move {
+                cancel.run_until_cancelled(exchange).await;
+            });
+        }
         let beside = CompanionContext {
             tasks: late.clone(),
             registry,
             names: DnsTableWatcher::new(client.clone(), &spec.mesh, &spec.name, token.clone()),
             work_dir: folder.path.clone(),
-            kept_dir: config.work_dir.is_some().then(|| folder.path.clone()),
             phases,
             sockets,
             outside: OutsideHosts::default(),
@@ -290,6 +308,25 @@ pub fn run(
     })
 }
 
+/// Opens the stored configuration. `identity` has the settings for which it must have been made.
+fn open_store(config: &ProxyConfig, identity: String, work_dir: &Path, metrics: &SupervisorMetrics) -> ConfigStore {
+    let _absent = std::fs::remove_file(work_dir.join(OLD_NAMES_FILE));
+    let open = |folder: PathBuf| ConfigStore::open(&folder, config.store_config, identity, metrics);
+    let store = config.state_folder().map(open).unwrap_or_default();
+    if ads_relay::bootstrap::was_bypassed(work_dir) {
+        store.discard();
+    }
+    store
+}
+
+/// Lets the proxy say that it is ready only when it could restart from its stored configuration.
+async fn store_before_ready(State(store): State<ConfigStore>, response: Response) -> Response {
+    if response.status().is_success() {
+        store.mark_complete().await;
+    }
+    response
+}
+
 /// Listens for the Pod's `preStop` hook, which cancels `has_run`.
 fn serve_pre_stop(beside: &CompanionContext, has_run: CancellationToken) -> Result<(), Error> {
     let path = beside.work_dir.join(pre_stop::SOCKET);
@@ -342,8 +379,13 @@ fn reopen_logs(tasks: &TaskGroup, mut signals: Signal, mut phases: watch::Receiv
     });
 }
 
-/// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it.
-async fn exchange_token(client: &ControlPlaneClient, spec: &ProxySpec, file: &Path) -> Result<config::RedactedValue<String>, Error> {
+/// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it. Returns `None` if no control plane
+/// answers, and the proxy can start from its stored configuration.
+async fn exchange_token(
+    client: &ControlPlaneClient,
+    spec: &ProxySpec,
+    file: &Path,
+) -> Result<Option<config::RedactedValue<String>>, Error> {
     // PID 1 of a container receives only the signals for which it has a handler.
     let mut stop = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
     let never = CancellationToken::new();
@@ -352,7 +394,10 @@ async fn exchange_token(client: &ControlPlaneClient, spec: &ProxySpec, file: &Pa
         _ = stop.recv() => Err(control_plane::Error::Cancelled),
         given = client.exchange_token(&spec.mesh, &spec.name, file, &never) => given,
     };
-    given.map_err(Error::Bootstrap)
+    match given {
+        Err(control_plane::Error::Unreachable) => Ok(None),
+        given => Ok(Some(given?)),
+    }
 }
 
 /// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries. Adds the call log to `spec`.

@@ -32,6 +32,7 @@ use crate::readiness::SupervisorPhase;
 use crate::token::DataplaneToken;
 
 mod spec;
+mod start;
 
 pub use spec::ProxySpec;
 
@@ -73,6 +74,9 @@ pub enum Error {
     /// The control plane gave no bootstrap.
     #[error(transparent)]
     Bootstrap(#[from] control_plane::Error),
+    /// No control plane answers, and the stored bootstrap is unusable.
+    #[error("the stored configuration has no usable bootstrap")]
+    StoredBootstrap(#[source] control_plane::InvalidBootstrap),
     /// The bootstrap cannot be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
@@ -237,7 +241,7 @@ impl EnvoySupervisor {
         let request = self.request(version);
         let (mesh, proxy) = (&self.spec.mesh, &self.spec.name);
         info!(mesh, proxy, control_planes = ?self.config.control_plane.addresses, "asking for the bootstrap");
-        let bootstrap = self.client.fetch(&request, cancel).await?;
+        let (bootstrap, stored) = Box::pin(self.bootstrap(&request, cancel)).await?;
         if let AdminAddress::Unix(path) = &bootstrap.admin
             && path.as_os_str().len() > MAX_SOCKET_PATH
         {
@@ -260,8 +264,9 @@ impl EnvoySupervisor {
             path: path.clone(),
             source,
         };
+        let text = self.start_relay(request, &bootstrap, stored, epoch.as_ref().map_or(0, |epoch| epoch.number));
         // The bootstrap contains the token, so its mode is 0600.
-        ursa_runtime::fs::write_atomic(&path, bootstrap.yaml.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
+        ursa_runtime::fs::write_atomic(&path, text.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
         let launch = self.launch(path, self.open_log()?, cpuset_threads, bootstrap.is_sidecar);
         Ok((EnvoyCommandLine { epoch, ..launch }, bootstrap))

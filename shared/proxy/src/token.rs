@@ -58,9 +58,17 @@ impl DataplaneToken {
         self.0.read().as_ref().map(|token| token.expose().clone())
     }
 
-    /// Writes the token to Envoy's secret file.
+    /// Replaces the token, and passes it to Envoy.
+    pub(crate) fn replace(&self, token: RedactedValue<String>, work_dir: &Path) -> io::Result<()> {
+        *self.0.write() = Some(token);
+        self.write(work_dir)
+    }
+
+    /// Writes the token to Envoy's secret file. Envoy needs that file even if a Pod gets its token only later.
     pub(crate) fn write(&self, work_dir: &Path) -> io::Result<()> {
-        let Some(token) = self.get() else { return Ok(()) };
+        // The lock keeps a slower writer from replacing a newer token.
+        let token = self.0.write();
+        let token = token.as_ref().map_or("none", |token| token.expose());
         let secret = json!({
             "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
             "name": "dataplane_token",
@@ -87,8 +95,7 @@ impl DataplaneToken {
         if self.get().as_deref() == Some(new.as_str()) {
             return Ok(());
         }
-        *self.0.write() = Some(RedactedValue::new(new));
-        match self.write(work_dir) {
+        match self.replace(RedactedValue::new(new), work_dir) {
             Ok(()) => info!(file = %file.display(), "loaded a new dataplane token"),
             Err(error) => warn!(%error, "cannot pass the new dataplane token to Envoy: it applies from the next start"),
         }

@@ -4,13 +4,14 @@ use std::fs;
 use super::{NONE, root, sources};
 
 /// Names in our domains that are no labels or annotations of Ursa.
-const OTHER_NAMES: [&str; 4] = [
+const OTHER_NAMES: [&str; 5] = [
     // Types, controllers and options in Kubernetes.
     "kuma.io/v1alpha1 system.kuma.io/secret system.kuma.io/global-secret gateways.kuma.io/controller ursa.io/gateway-controller ursa.io/http3",
     // Messages of zone sync.
     "ursa.io/progress ursa.io/resumed ursa.io/full-set",
     // Metadata in Envoy, and tags in certificates.
     "ursa.io/instance ursa.io/advertised-port ursa.io/cut ursa.io/proxy ursa.io/proxy-only kuma.io/unified-name kuma.io/instance k8s.kuma.io/service-port",
+    "ursa.io/started-from-stored-config ursa.io/stored-config-written",
     // Annotations that only Kuma reads, and the start of a misspelt one.
     "kuma.io/init-first kuma.io/wait-for-dataplane-ready kuma.io/transparent-proxying kuma.io/virtual-probes ursa.io/roll",
 ];

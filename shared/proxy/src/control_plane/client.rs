@@ -4,21 +4,20 @@
 //! says that the request itself is wrong, the program ends at once with that message.
 //!
 //! Source: Kuma, `pkg/xds/bootstrap/handler.go` (status codes); kuma-dp (deadlines). The body is in [`super::request`].
-use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{Request, StatusCode, Uri, header};
+use http::{Request, StatusCode, header};
 use http_body_util::Full;
 use prometheus_client::metrics::counter::Counter;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tracing::{info, warn};
 use ursa_runtime::address::ServerKind;
 use ursa_runtime::error::ErrorChain;
@@ -26,17 +25,19 @@ use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::tls::{self, TlsFailureCause};
 use ursa_runtime::{Backoff, CancellationToken};
 
+use super::address::ControlPlaneAddress;
 use super::answer::{FetchedBootstrap, InvalidBootstrap};
 use super::request::BootstrapRequest;
 use crate::http1;
+use crate::stored::ConfigStore;
 
 /// The word that marks the refusal of a bootstrap request without a token. Kuma's protocol has no status of its own for that.
 /// Source: Kuma, `DpTokenRequired` in `pkg/xds/bootstrap/generator.go`.
 const TOKEN_REQUIRED: &str = "token";
-/// Port of a control plane's proxy server, when the address names none. Source: Kuma.
-const DEFAULT_PORT: u16 = 5678;
 /// Timeout of one attempt, from connecting to the last byte of the response. Source: kuma-dp.
 pub(super) const TRY_DEADLINE: Duration = Duration::from_secs(10);
+/// Timeout for the TCP and TLS handshakes if the proxy can start from its stored configuration instead. It allows for one lost SYN.
+const BRIEF_CONNECT: Duration = Duration::from_secs(2);
 /// Initial backoff. It is short, because a control plane that starts together with the proxy is up within a second.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum response size. A bootstrap has a few tens of KiB, plus the CA.
@@ -45,85 +46,6 @@ const MAX_ANSWER: usize = 4 * 1024 * 1024;
 const MAX_REASON: usize = 2000;
 /// If the same failure repeats, it is logged again only after this many attempts.
 const REPEAT_EVERY: u32 = 10;
-
-/// Address of a zone control plane's proxy server. Cheap to clone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ControlPlaneAddress(Arc<Address>);
-
-#[derive(Debug, PartialEq, Eq)]
-struct Address {
-    /// The host. An IPv6 address has no brackets.
-    host: String,
-    port: u16,
-    server_name: ServerName<'static>,
-}
-
-/// Why a text is not a valid control plane address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidAddress {
-    /// Not a URL.
-    #[error("is not a URL such as https://zone-cp:5678")]
-    Url,
-    /// The scheme is not `https`, so the token would be sent unencrypted.
-    #[error("must begin with https://, because the request carries the token")]
-    Scheme,
-    /// The URL has a path. The path is fixed and cannot be configured.
-    #[error("must have no path or user")]
-    Path,
-    /// The host is neither a DNS name nor an IP address.
-    #[error("its host is neither a DNS name nor an IP address")]
-    Host,
-}
-
-impl FromStr for ControlPlaneAddress {
-    type Err = InvalidAddress;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let uri: Uri = text.trim().parse().map_err(|_| InvalidAddress::Url)?;
-        match uri.scheme_str() {
-            Some("https") => {}
-            Some(_) => return Err(InvalidAddress::Scheme),
-            None => return Err(InvalidAddress::Url),
-        }
-        let authority = uri.authority().ok_or(InvalidAddress::Url)?;
-        if !matches!(uri.path(), "" | "/") || uri.query().is_some() || authority.as_str().contains('@') {
-            return Err(InvalidAddress::Path);
-        }
-        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
-        let port = match authority.port_u16() {
-            Some(port) => port,
-            // `port_u16` returns `None` both for a missing port and for a port that is out of range. Use the default only if the port is
-            // missing.
-            None if authority.as_str().ends_with(authority.host()) => DEFAULT_PORT,
-            None => return Err(InvalidAddress::Url),
-        };
-        Self::new(host, port)
-    }
-}
-
-impl ControlPlaneAddress {
-    /// Creates an address. An IPv6 address in `host` must have no brackets.
-    fn new(host: String, port: u16) -> Result<Self, InvalidAddress> {
-        let server_name = ServerName::try_from(host.clone()).map_err(|_| InvalidAddress::Host)?;
-        Ok(Self(Arc::new(Address { host, port, server_name })))
-    }
-
-    /// Returns `host:port` for the Host header. The control plane writes this host into the bootstrap as the one that Envoy connects to.
-    fn authority(&self) -> String {
-        let Address { host, port, .. } = &*self.0;
-        if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        }
-    }
-}
-
-impl fmt::Display for ControlPlaneAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "https://{}", self.authority())
-    }
-}
 
 /// How long to keep trying.
 #[derive(Clone, Copy, Debug)]
@@ -174,6 +96,9 @@ pub enum Error {
     /// The Pod's ServiceAccount token cannot be read.
     #[error("cannot read the account's token from {}", file.display())]
     Account { file: PathBuf, source: std::io::Error },
+    /// No control plane answers, and the proxy can start from its stored configuration.
+    #[error("no control plane answers")]
+    Unreachable,
     /// The process was asked to stop.
     #[error("stopped before the control plane gave a bootstrap")]
     Cancelled,
@@ -211,6 +136,9 @@ pub enum RetryableFailure {
     /// The control plane does not know the Dataplane: it returned 404 with an empty body.
     #[error("it does not know this Dataplane yet: create it there, or give one with --dataplane-file")]
     UnknownDataplane,
+    /// A Pod has started from its stored configuration, and has not got its token since.
+    #[error("this Pod has no token yet")]
+    AwaitsToken,
     /// The status is 5xx, or asks the client to try again later.
     #[error("it answered {0}: {1}")]
     Status(StatusCode, String),
@@ -221,6 +149,18 @@ pub(super) enum Outcome<T> {
     Done(T),
     Final(Error),
     Again(RetryableFailure),
+}
+
+impl<T> Outcome<T> {
+    /// Returns the status with which the control plane has declined the request.
+    pub(super) fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Final(Error::Refused { status, .. }) => Some(*status),
+            Self::Again(RetryableFailure::Status(status, _)) if status.is_server_error() => Some(*status),
+            Self::Again(RetryableFailure::UnknownDataplane) => Some(StatusCode::NOT_FOUND),
+            _ => None,
+        }
+    }
 }
 
 /// A type of request to the control plane.
@@ -241,23 +181,30 @@ pub struct ControlPlaneClient {
     of_envoy: Arc<OnceLock<Servers>>,
     retry: RetrySchedule,
     retries: Counter,
+    /// Keeps the answers for the next start.
+    store: ConfigStore,
+    awaits_token: Arc<AtomicBool>,
 }
 
 /// A list of control planes, with the TLS configuration that verifies them.
 #[derive(Clone)]
 struct Servers {
     control_planes: Vec<ControlPlaneAddress>,
-    tls: Arc<ClientConfig>,
+    http1: Arc<ClientConfig>,
+    http2: Arc<ClientConfig>,
 }
 
 impl Servers {
     /// Creates the list. Its TLS configuration accepts a certificate that names any of these control planes. This is needed because a
     /// standby control plane forwards connections to the active one, so the client sees the active one's certificate.
     fn new(control_planes: Vec<ControlPlaneAddress>, ca_pem: &[u8]) -> Result<Self, tls::Error> {
-        let names = control_planes.iter().map(|control_plane| control_plane.0.server_name.clone());
+        let names = control_planes.iter().map(|control_plane| control_plane.server_name());
         let verifier = tls::server_verifier_of(ca_pem, names.collect())?;
-        let tls = tls::client_config_by(verifier, &["http/1.1"])?;
-        Ok(Self { control_planes, tls })
+        Ok(Self {
+            control_planes,
+            http1: tls::client_config_by(verifier.clone(), &["http/1.1"])?,
+            http2: tls::client_config_by(verifier, &["h2"])?,
+        })
     }
 }
 
@@ -273,7 +220,50 @@ impl ControlPlaneClient {
             of_envoy: Arc::default(),
             retry,
             retries,
+            store: ConfigStore::default(),
+            awaits_token: Arc::default(),
         })
+    }
+
+    /// Returns a client that stores its answers, and gives up early if the proxy can start from the stored ones.
+    pub(crate) fn with_store(self, store: ConfigStore) -> Self {
+        Self { store, ..self }
+    }
+
+    pub(crate) fn store(&self) -> &ConfigStore {
+        &self.store
+    }
+
+    /// Returns a client that also asks these nodes of a zone, if one of them is configured.
+    pub(crate) fn with_nodes(&self, nodes: Vec<(String, u16)>) -> Self {
+        let nodes = nodes
+            .into_iter()
+            .filter_map(|(host, port)| ControlPlaneAddress::new(host, port).ok());
+        let (known, others): (Vec<_>, Vec<_>) = nodes.partition(|node| self.control_planes().contains(node));
+        match Servers::new([self.control_planes(), &others].concat(), &self.ca_pem) {
+            Ok(configured) if !known.is_empty() => Self {
+                configured,
+                ..self.clone()
+            },
+            _ => self.clone(),
+        }
+    }
+
+    /// Lets Envoy connect to every control plane that this client asks, because none has given a bootstrap.
+    pub(crate) fn use_all_for_envoy(&self) {
+        self.of_envoy.get_or_init(|| self.configured.clone());
+    }
+
+    pub(super) fn set_awaits_token(&self, awaits_token: bool) {
+        self.awaits_token.store(awaits_token, Ordering::Release);
+    }
+
+    /// Fails while a Pod waits for its token.
+    pub(super) fn require_token(&self) -> Result<(), RetryableFailure> {
+        match self.awaits_token.load(Ordering::Acquire) {
+            true => Err(RetryableFailure::AwaitsToken),
+            false => Ok(()),
+        }
     }
 
     /// Asks each control plane in turn until one gives a bootstrap. Stops at once when `cancel` is cancelled.
@@ -286,6 +276,9 @@ impl ControlPlaneClient {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<FetchedBootstrap, Error>> {
         Box::pin(async move {
+            if request.dataplane_token.is_none() && self.awaits_token.load(Ordering::Acquire) {
+                return Err(Error::Unreachable);
+            }
             let body = Bytes::from(serde_json::to_vec(request).expect("text, numbers and maps with text keys are always JSON"));
             let question = RequestKind {
                 what: "bootstrap",
@@ -323,6 +316,7 @@ impl ControlPlaneClient {
     }
 
     /// Tries each control plane in turn until one succeeds. Returns that control plane and its result. Calls `body` for each attempt.
+    /// If the proxy can start from its stored configuration, a round without any response is the last.
     pub(super) async fn ask<T>(
         &self,
         question: RequestKind<T>,
@@ -335,20 +329,34 @@ impl ControlPlaneClient {
         let mut log = RetryLog::default();
         let mut last = None;
         loop {
+            let mut falls_back = self.store.can_start();
+            let connect_limit = if falls_back { BRIEF_CONNECT } else { TRY_DEADLINE };
             for control_plane in self.control_planes() {
-                if let (true, Some((at, failure))) = (deadline.has_passed(), last.take()) {
+                if let (true, Some((at, failure))) = (deadline.has_passed() && !falls_back, last.take()) {
                     return Err(self.gave_up(at, log.tries, failure));
                 }
                 let limit = TRY_DEADLINE.min(self.retry.max_duration);
+                let request = body()?;
+                let attempt = async {
+                    let session = within(connect_limit, self.open(control_plane)).await;
+                    let mut session = session.unwrap_or(Err(RetryableFailure::Timeout(connect_limit)))?;
+                    session.post(path, request.clone(), MAX_ANSWER).await
+                };
                 let answer = tokio::select! {
                     biased;
                     () = cancel.cancelled() => return Err(Error::Cancelled),
-                    answer = within(limit, self.exchange(control_plane, path, body()?)) => answer,
+                    answer = within(limit, Box::pin(attempt)) => answer,
                 };
                 let outcome = match answer.unwrap_or_else(|_| Err(RetryableFailure::Timeout(limit))) {
-                    Ok((status, body)) => judge(control_plane, status, &body),
+                    Ok((status, body)) => {
+                        falls_back = false;
+                        judge(control_plane, status, &body)
+                    }
                     Err(failure) => Outcome::Again(failure),
                 };
+                if self.store.is_on() && Box::pin(self.means_refusal(control_plane, &request, outcome.status())).await {
+                    self.store.note_refused();
+                }
                 match outcome {
                     Outcome::Done(answer) => {
                         info!(%control_plane, tries = log.tries + 1, "received the {what}");
@@ -361,6 +369,9 @@ impl ControlPlaneClient {
                         last = Some((control_plane, failure));
                     }
                 }
+            }
+            if falls_back {
+                return Err(Error::Unreachable);
             }
             let go_on = tokio::select! {
                 biased;
@@ -406,14 +417,30 @@ impl ControlPlaneClient {
 
     /// Connects to a control plane whose certificate is signed by the CA. The caller must set a timeout.
     pub(super) async fn connect(&self, control_plane: &ControlPlaneAddress) -> Result<Session, RetryableFailure> {
-        let Address { host, port, server_name } = &*control_plane.0;
-        let stream = TcpStream::connect((host.as_str(), *port))
-            .await
-            .map_err(RetryableFailure::Connect)?;
+        self.require_token()?;
+        self.open(control_plane).await
+    }
+
+    /// Makes the TLS handshake with a control plane. The caller must set a timeout.
+    pub(super) async fn handshake(
+        &self,
+        control_plane: &ControlPlaneAddress,
+        stream: TcpStream,
+        is_http2: bool,
+    ) -> Result<TlsStream<TcpStream>, RetryableFailure> {
         let known = self.of_envoy.get().filter(|servers| servers.control_planes.contains(control_plane));
-        let connector = TlsConnector::from(known.unwrap_or(&self.configured).tls.clone());
-        let stream = connector.connect(server_name.clone(), stream).await;
-        let stream = stream.map_err(|error| handshake_failure(control_plane, &error))?;
+        let Servers { http1, http2, .. } = known.unwrap_or(&self.configured);
+        let connector = TlsConnector::from(if is_http2 { http2 } else { http1 }.clone());
+        let stream = connector.connect(control_plane.server_name(), stream).await;
+        stream.map_err(|error| handshake_failure(control_plane, &error))
+    }
+
+    /// Connects like [`Self::connect`], also while a Pod has no token.
+    async fn open(&self, control_plane: &ControlPlaneAddress) -> Result<Session, RetryableFailure> {
+        let stream = TcpStream::connect(control_plane.authority()).await;
+        let stream = self
+            .handshake(control_plane, stream.map_err(RetryableFailure::Connect)?, false)
+            .await?;
         let connection = http1::Connection::open(stream).await;
         Ok(Session {
             connection: connection.map_err(|error| exchange_failure(control_plane, error))?,
@@ -462,7 +489,7 @@ fn handshake_failure(control_plane: &ControlPlaneAddress, error: &std::io::Error
 }
 
 /// Interprets a bootstrap response as a success, a final error, or a failure to retry.
-fn judge(control_plane: &ControlPlaneAddress, status: StatusCode, body: &[u8]) -> Outcome<FetchedBootstrap> {
+pub(super) fn judge(control_plane: &ControlPlaneAddress, status: StatusCode, body: &[u8]) -> Outcome<FetchedBootstrap> {
     let control_plane = || control_plane.clone();
     match status {
         StatusCode::OK => match FetchedBootstrap::from_response(body) {
@@ -519,23 +546,6 @@ impl RetryLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn parse(text: &str) -> Result<String, InvalidAddress> {
-        text.parse::<ControlPlaneAddress>().map(|address| address.to_string())
-    }
-
-    #[test]
-    fn addresses_are_checked_when_read() {
-        assert_eq!(parse("https://127.0.1.1:5678").unwrap(), "https://127.0.1.1:5678");
-        assert_eq!(parse("https://zone-cp/").unwrap(), "https://zone-cp:5678");
-        assert_eq!(parse("https://[::1]:1").unwrap(), "https://[::1]:1");
-        assert_eq!(parse("http://zone-cp:5678"), Err(InvalidAddress::Scheme));
-        assert_eq!(parse("zone-cp:5678"), Err(InvalidAddress::Url));
-        assert_eq!(parse("https://zone-cp:5678/bootstrap"), Err(InvalidAddress::Path));
-        assert_eq!(parse("https://user@zone-cp"), Err(InvalidAddress::Path));
-        assert_eq!(parse("https://a_b..c"), Err(InvalidAddress::Host));
-        assert_eq!(parse("https://zone-cp:99999"), Err(InvalidAddress::Url));
-    }
 
     #[test]
     fn bootstrap_statuses_are_retried_or_final_as_in_kuma() {

@@ -138,6 +138,10 @@ impl Faults {
                         debug!(%error, "Envoy's counters cannot be read");
                     }
                     let is_starting = checks < CHECKS_PER_READING;
+                    // The zone takes a start from the stored configuration for a reconnect, and keeps the faults of the last run.
+                    if checks == 1 && self.client.store().has_started() {
+                        confirmed = None;
+                    }
                     if is_starting || checks.is_multiple_of(CHECKS_PER_READING) {
                         self.captures_all = (self.read_capture)();
                     }

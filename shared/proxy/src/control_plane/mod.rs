@@ -3,7 +3,10 @@
 //! The client fetches Envoy's bootstrap with Kuma's `POST /bootstrap`, as kuma-dp does. It uses Ursa's own routes to get a Pod's token,
 //! watch the mesh's DNS names, answer admin queries, report traffic, and take the proxy out of load balancing when it shuts down.
 mod account;
+mod address;
 mod admin_queries;
+mod admission;
+mod ads;
 mod answer;
 mod client;
 mod exchange;
@@ -16,9 +19,11 @@ mod transparent;
 mod upgrades;
 mod withdraw;
 
+pub use address::{ControlPlaneAddress, InvalidAddress};
 pub use admin_queries::AdminRelay;
+pub(crate) use ads::{AdsConnection, AdsConnector};
 pub use answer::{FetchedBootstrap, InvalidBootstrap};
-pub use client::{ControlPlaneAddress, ControlPlaneClient, Error, InvalidAddress, RetrySchedule, RetryableFailure};
+pub use client::{ControlPlaneClient, Error, RetrySchedule, RetryableFailure};
 pub(crate) use faults::{ApplicationWatcher, Faults};
 pub(crate) use names::METRICS;
 pub use names::{DnsRecord, DnsTable, DnsTableWatcher};

@@ -25,7 +25,9 @@ use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::client::{ControlPlaneAddress, ControlPlaneClient, RetryableFailure, reason};
+use super::address::ControlPlaneAddress;
+use super::client::{ControlPlaneClient, RetryableFailure, reason};
+use crate::stored::ConfigStore;
 use crate::token::DataplaneToken;
 
 mod on_demand;
@@ -174,6 +176,16 @@ impl DnsTableWatcher {
         (&self.mesh, &self.name)
     }
 
+    /// Returns the DNS table of the proxy's last run. It is available until the proxy has its bootstrap.
+    pub fn stored_names(&self) -> Option<DnsTable> {
+        self.store()
+            .with_previous(|stored| serde_json::from_slice(stored.topics.get(NAMES.path)?).ok())?
+    }
+
+    pub(crate) fn store(&self) -> &ConfigStore {
+        self.client.store()
+    }
+
     /// Waits until a control plane responds to a request for the DNS table, but sends no new table. A failed connection, a timeout or a
     /// temporary error such as 503 does not end the wait.
     pub async fn declined(&self) {
@@ -214,6 +226,16 @@ impl DnsTableWatcher {
         Box::pin(async move {
             let mut version = None;
             let mut pauses = RetryState::new(topic);
+            if self.store().has_started() {
+                self.note_away(topic, true);
+            }
+            if let Some(Ok(stored)) = self
+                .store()
+                .take_topic(topic.path)
+                .map(|body| serde_json::from_slice::<Answer<T>>(&body))
+            {
+                changed(stored.content);
+            }
             loop {
                 let mut refused = true;
                 for control_plane in self.client.control_planes_of_envoy() {
@@ -289,6 +311,9 @@ impl DnsTableWatcher {
                     debug!(%control_plane, version = answer.version, "received {}", pauses.topic.what);
                     *version = Some(answer.version);
                     changed(answer.content);
+                    if pauses.topic.path != ACCEPTANCE.path {
+                        self.store().append_topic(pauses.topic.path, body);
+                    }
                 }
                 Ok(_) if hold.has_passed() => {}
                 Ok(_) => return Interruption::NotHeld,

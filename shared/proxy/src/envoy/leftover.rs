@@ -34,7 +34,7 @@ const WRITABLE_BY_OTHERS: u32 = 0o022;
 const SET_USER_ID: u32 = 0o4000;
 const SET_GROUP_ID: u32 = 0o2000;
 /// Maximum size of a bootstrap. A typical one has a few tens of KiB, plus the CA.
-const MAX_BOOTSTRAP: u64 = 4 * 1024 * 1024;
+pub(crate) const MAX_BOOTSTRAP: u64 = 4 * 1024 * 1024;
 
 /// Stops the orphaned Envoy processes from an earlier start of this proxy. `node` is this proxy's node id in Envoy's configuration. `grace`
 /// is the time between SIGTERM and SIGKILL.

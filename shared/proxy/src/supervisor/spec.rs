@@ -1,6 +1,6 @@
 //! The identity and features of a proxy, from which the bootstrap request is made.
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::VERSION;
 use crate::control_plane::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResources, ProxyVersion, SidecarBuild, TransparentProxy};
@@ -115,6 +115,23 @@ impl ProxySpec {
         .filter(|(_, on)| *on)
         .map(|(feature, _)| feature.to_owned())
         .collect()
+    }
+
+    /// Returns the settings that must be unchanged for a start from the stored configuration, as JSON.
+    pub(crate) fn identity(&self, work_dir: &Path, has_token: bool) -> String {
+        let identity = serde_json::json!({
+            "mesh": self.mesh,
+            "name": self.name,
+            "dataplane": self.dataplane,
+            "metadata": self.dynamic_metadata,
+            "transparentProxy": self.transparent_proxy,
+            "dnsPort": self.dns_port,
+            "bindOutbounds": self.bind_outbounds,
+            "strictInboundPorts": self.strict_inbound_ports,
+            "workDir": super::text(work_dir),
+            "hasToken": has_token,
+        });
+        identity.to_string()
     }
 
     /// Builds the parts of the request that depend on the proxy and its host.

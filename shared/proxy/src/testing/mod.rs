@@ -220,3 +220,23 @@ pub fn static_bootstrap(socket: &Path, listen: SocketAddr, upstream: SocketAddr)
     })
     .to_string()
 }
+
+/// Adds an ADS stream to a [`static_bootstrap`], so that a proxy stores it. Envoy subscribes to nothing there.
+pub fn with_ads(bootstrap: &str) -> String {
+    let mut bootstrap: Value = serde_json::from_str(bootstrap).expect("a bootstrap of the tests");
+    let options = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+    let tls = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
+    bootstrap["static_resources"]["clusters"]
+        .as_array_mut()
+        .expect("clusters")
+        .push(json!({
+            "name": "system_ads", "type": "STATIC", "connect_timeout": "1s",
+            "typed_extension_protocol_options": {options: {
+                "@type": format!("type.googleapis.com/{options}"), "explicit_http_config": {"http2_protocol_options": {}}}},
+            "transport_socket": {"name": "tls", "typed_config": {"@type": tls}},
+        }));
+    bootstrap["node"]["metadata"] = json!({"token": TOKEN});
+    bootstrap["dynamic_resources"] = json!({"ads_config": {"api_type": "DELTA_GRPC", "transport_api_version": "V3",
+        "grpc_services": [{"envoy_grpc": {"cluster_name": "system_ads"}}]}});
+    bootstrap.to_string()
+}

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, watch};
 use tracing::debug;
 use ursa_runtime::error::ErrorChain;
 use ursa_runtime::lease::{Deadline, within};
-use ursa_runtime::{Backoff, CancellationToken};
+use ursa_runtime::{Backoff, CancellationToken, heartbeat};
 
 use super::{DnsTable, DnsTableWatcher};
 use crate::control_plane::client::Session;
@@ -20,6 +20,8 @@ use crate::readiness::SupervisorPhase;
 const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Key of the Envoy runtime value with the percentage of first connections to the Pods' ranges that do not wait for the zone.
 const SKIP_POD_LOOKUPS: &str = "ursa.skip_pod_lookups";
+/// Interval for polling a starting Envoy, which sends no notification.
+const STARTING_PERIOD: Duration = Duration::from_millis(50);
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
 /// Time limit of a lookup once the zone has been unreachable for [`LOOKUP`]. A resolver with a search list asks for names of the mesh before
@@ -123,6 +125,7 @@ impl DnsTableWatcher {
     /// hostnames whose lookups failed. Runs until `cancel` fires.
     pub(crate) async fn watch_zone(self, phases: watch::Receiver<SupervisorPhase>, cancel: CancellationToken) {
         let mut changes = self.is_away.subscribe();
+        cancel.run_until_cancelled(admin_answers(phases.clone())).await;
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
             let is_away = *changes.borrow_and_update();
             set_runtime(&phases, ZONE_UNREACHABLE, if is_away { "true" } else { "false" }).await;
@@ -136,6 +139,19 @@ impl DnsTableWatcher {
             }
         }
     }
+}
+
+/// Waits until Envoy's admin interface answers. After a start from the stored configuration, the zone is unreachable before that.
+async fn admin_answers(mut phases: watch::Receiver<SupervisorPhase>) {
+    let started = phases
+        .wait_for(|phase| !matches!(phase, SupervisorPhase::Starting))
+        .await
+        .map(|phase| phase.clone());
+    let Ok(SupervisorPhase::Running(admin)) = started else {
+        return;
+    };
+    let mut ticker = heartbeat::every(STARTING_PERIOD, &CancellationToken::new());
+    while ticker.tick().await && admin.ready().await.is_err() {}
 }
 
 async fn set_runtime(phases: &watch::Receiver<SupervisorPhase>, key: &str, value: &str) {
