@@ -70,6 +70,7 @@ codes! {
     LostProxies "lost-proxies" Never(BY_CALLS), "A proxy was lost in the last hour";
     Configuration "configuration" Never("it becomes `proxies-behind`"), "An Envoy refuses its configuration";
     ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy in the last hour, and it has not connected since";
+    StoredConfig "stored-config" Never("the outage is over"), "Proxies have started from their stored configuration, and connected in the last day";
     Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
     Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
     HotRestarts "hot-restarts" Warnings, "A sidecar measures no latency since a failed hot restart";

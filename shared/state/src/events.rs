@@ -109,6 +109,12 @@ pub struct EventDetails {
     /// The address of the machine whose clock differs. Empty for the clock of the zone control plane.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub machine: String,
+    /// When a proxy started from its stored configuration, in milliseconds since 1970, by the proxy's clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started: Option<u64>,
+    /// When that proxy had last written its stored configuration, in the same unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written: Option<u64>,
 }
 
 /// An event as its source reports it, before it is stored.

@@ -12,12 +12,13 @@ pub const MAX_REPORTS: usize = 100;
 
 /// The event reasons that zones report to the global. All are warnings, except those that clear an earlier
 /// warning. Events for a proxy that connects or rejects its configuration are not listed, because the global detects those itself.
-pub const REPORTED_REASONS: [EventReason; 26] = [
+pub const REPORTED_REASONS: [EventReason; 27] = [
     EventReason::CaAging,
     EventReason::CertificateExpiring,
     EventReason::ProxyDisconnected,
     EventReason::ProxyLost,
     EventReason::ProxyRefused,
+    EventReason::StartedFromStoredConfig,
     EventReason::ConfigIncomplete,
     EventReason::ProxyBehind,
     EventReason::ProxyCaughtUp,
@@ -123,7 +124,7 @@ mod tests {
             labels: [("team".into(), "edge".into())].into(),
             workload: "gate".into(),
             ingress: true,
-            machine: String::new(),
+            ..Default::default()
         };
         for sent in [lost.clone().with_details(details), lost] {
             let told = EventReports {

@@ -1,4 +1,4 @@
-//! Makes findings of the events that zones report: missing webhooks, wrong clocks and refused proxies.
+//! Makes findings of the events that zones report: missing webhooks, wrong clocks, refused proxies, and starts from a stored configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +11,29 @@ use crate::{CheckFinding, CheckStatus, FindingCode, FindingSubject, IncidentEvid
 
 /// The reasons that these checks read, each with the age in milliseconds up to which an event counts. A zone repeats `WebhooksMissing` at
 /// least once a minute.
-pub const REASONS: [(EventReason, u64); 3] = [
+pub const REASONS: [(EventReason, u64); 4] = [
     (EventReason::WebhooksMissing, 120_000),
     (EventReason::WebhooksRestored, 3_600_000),
     (EventReason::ProxyRefused, 3_600_000),
+    (EventReason::StartedFromStoredConfig, 24 * 3_600_000),
 ];
 
 /// Runs the checks. Returns the name and the findings of each.
-pub(super) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFinding>); 3] {
+pub(super) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFinding>); 4] {
     let with = |reason: EventReason| evidence.object_events.iter().filter(move |event| event.reason == reason.name());
     let [missing, restored] =
         [EventReason::WebhooksMissing, EventReason::WebhooksRestored].map(|reason| Vec::from_iter(with(reason).map(EventBody::from)));
-    let lasts = |event: &&StoredEvent| {
-        evidence.mesh.as_ref().is_none_or(|mesh| *mesh == event.subject.mesh) && !has_connected_since(evidence, event)
-    };
+    let is_of_mesh = |event: &&StoredEvent| evidence.mesh.as_ref().is_none_or(|mesh| *mesh == event.subject.mesh);
+    let lasts = |event: &&StoredEvent| is_of_mesh(event) && !has_connected_since(evidence, event);
     let refusals = Vec::from_iter(with(EventReason::ProxyRefused).filter(lasts).map(EventBody::from));
     [
         ("webhooks", webhooks(&missing, &restored)),
         ("clocks", clocks(&Vec::from_iter(evidence.wrong_clocks.iter().map(EventBody::from)))),
         ("configuration", refused(&refusals)),
+        (
+            "stored-config",
+            stored_config_starts(with(EventReason::StartedFromStoredConfig).filter(is_of_mesh)),
+        ),
     ]
 }
 
@@ -76,13 +80,41 @@ pub fn clocks(events: &[EventBody]) -> Vec<CheckFinding> {
     found.into_values().collect()
 }
 
-/// Returns a warning that names the proxies in the events `ProxyRefused`, without the hash that zone sync adds.
-pub fn refused(events: &[EventBody]) -> Vec<CheckFinding> {
-    let title = |EventBody { subject, zone, .. }: &EventBody| match subject.name.rsplit_once('-') {
+/// Returns the name of an event's proxy, with its zone in place of the hash that zone sync adds.
+fn proxy_title(EventBody { subject, zone, .. }: &EventBody) -> String {
+    match subject.name.rsplit_once('-') {
         Some((name, _)) if is_hashed_from(&subject.name, name) => format!("{name} in {zone}"),
         _ => subject.name.clone(),
+    }
+}
+
+/// Returns a notice that names the proxies in the events `StartedFromStoredConfig`, the latest start first. The notice passes, because
+/// these proxies have reached their control plane since.
+fn stored_config_starts<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> Vec<CheckFinding> {
+    let start = |event: &StoredEvent| {
+        let details = event.details.as_ref()?;
+        Some((details.started?, proxy_title(&EventBody::from(event)), details.written?))
     };
-    let names: BTreeSet<String> = events.iter().map(title).collect();
+    let starts: BTreeSet<_> = events.filter_map(start).collect();
+    let describe = |(started, proxy, written): &(u64, String, u64)| {
+        let age = match started.saturating_sub(*written) / 1000 {
+            seconds @ ..120 => format!("{seconds} s"),
+            seconds @ ..7200 => format!("{} min", seconds / 60),
+            seconds => format!("{} h", seconds / 3600),
+        };
+        format!("{proxy} at {} ({age} old)", Timestamp(*started).rfc3339())
+    };
+    let message = format!(
+        "Proxies that started from their stored configuration while no control plane answered: {}",
+        listed(starts.iter().rev().map(describe))
+    );
+    let advice = "`ursactl events --reason StartedFromStoredConfig` lists them all";
+    Vec::from_iter((!starts.is_empty()).then(|| CheckFinding::new(CheckStatus::Ok, message, advice).code(FindingCode::StoredConfig)))
+}
+
+/// Returns a warning that names the proxies in the events `ProxyRefused`.
+pub fn refused(events: &[EventBody]) -> Vec<CheckFinding> {
+    let names: BTreeSet<String> = events.iter().map(proxy_title).collect();
     let message = format!("Proxies that were refused within the last hour: {}", listed(&names));
     let advice = "`ursactl events --reason ProxyRefused` says why";
     Vec::from_iter((!names.is_empty()).then(|| CheckFinding::new(CheckStatus::Warning, message, advice).code(FindingCode::ProxiesRefused)))
@@ -113,6 +145,26 @@ mod tests {
             let found = found(&Mesh::new(), reason, events::EventSubject::zone("east"));
             assert_eq!((found[0].verdict, &found[0].subject), (verdict, &FindingSubject::zone("east")));
         }
+    }
+
+    #[test]
+    fn stored_config_notice_passes_and_names_each_start_of_its_mesh_once() {
+        let mut evidence = IncidentEvidence::new(Mesh::new().catalog(), None, Some("default"), NOW);
+        let web = ("default", "web-1-4794zvx24vxdvzb9", NOW.0 - 60_000, 9_000_000);
+        for (mesh, name, started, age) in [web, web, ("default", "db", NOW.0, 5_000), ("other", "job", NOW.0, 0)] {
+            let subject = events::EventSubject::named(Kind::Dataplane, mesh, name);
+            let event = NewEvent::new(EventReason::StartedFromStoredConfig, subject, "").with_details(events::EventDetails {
+                started: Some(started),
+                written: Some(started - age),
+                ..Default::default()
+            });
+            evidence.object_events.push(StoredEvent::new(1, 1, event.in_zone("east")));
+        }
+        let found = Vec::from_iter(checks(&evidence).into_iter().flat_map(|(_, found)| found));
+        let (now, before) = (NOW.rfc3339(), Timestamp(web.2).rfc3339());
+        let expected = format!(": db at {now} (5 s old), web-1 in east at {before} (2 h old)");
+        assert!(found[0].message.ends_with(&expected), "{found:?}");
+        assert_eq!((found.len(), found[0].verdict), (1, CheckStatus::Ok));
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl WorkloadHealthIndex {
                 Assessment::Unknown { .. } => (CheckStatus::Failed, "It is not known whether calls work".to_owned()),
             };
             let advice = "Check the firewall and the network before the zone's port for proxies, by default 5678. Restart no proxy that \
-                          runs: it keeps its last configuration, and would not get it back";
+                          runs: it keeps its last configuration, and gets it back only if it has stored it";
             let message = format!("No proxy of {zone} reaches its control plane. {effect}");
             CheckFinding::new(verdict, message, advice)
                 .code(FindingCode::ProxiesCutOff)

@@ -40,6 +40,8 @@ reasons! {
     ProxyLost: Warning,
     /// A proxy's request for a bootstrap or a stream was refused.
     ProxyRefused: Warning,
+    /// A proxy that has just connected had started from its stored configuration, because no control plane answered.
+    StartedFromStoredConfig: Warning,
     /// An Envoy refused part of its configuration.
     ConfigRefused: Warning,
     /// Parts of a proxy's configuration were left out, such as an outbound to a service that does not exist.

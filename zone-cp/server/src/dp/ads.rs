@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};
 use tracing::{Instrument, info_span, warn};
-use ursa_model::{Kind, ResourceKey, labels, relay};
+use ursa_model::{Kind, ResourceKey, Timestamp, labels, relay};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::{
     lease, serve,
@@ -148,6 +148,9 @@ impl AdsServer {
             EventReason::ProxyConnected,
             format!("its configuration stream began{}", from(address)),
         );
+        if let Some(event) = meta.stored_config_start.and_then(|start| start.event(&proxy, Timestamp::now())) {
+            self.events.record(event);
+        }
         let token = token.as_deref().filter(|_| self.require_token);
         tokens.uses.opened(&proxy, registration.stream(), token);
         let ticket = (!first.initial_resource_versions.is_empty())

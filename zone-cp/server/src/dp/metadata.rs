@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use prost_types::{Struct, Value, value::Kind as ValueKind};
-use ursa_model::kind::dataplane_insight::DpVersion;
+use ursa_model::{Timestamp, kind::dataplane_insight::DpVersion};
 use ursa_proto::discovery::Node;
 use ursa_zone_world::proxy::{AdvertisedAddress, ProxyCapacity, SidecarFiles};
+
+use super::stored_config::{self, StoredConfigStart};
 
 /// Maximum size of the Dataplane that a proxy sends, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
@@ -62,6 +64,8 @@ pub struct NodeMetadata {
     pub advertised: Option<AdvertisedAddress>,
     /// Instance ID of the sidecar process. It changes on every restart. A stock `kuma-dp` sends none.
     pub instance: Option<Arc<str>>,
+    /// Set if the process has started from its stored configuration.
+    pub stored_config_start: Option<StoredConfigStart>,
     /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
     /// The socket of the SPIRE agent, if the proxy names one.
@@ -128,12 +132,15 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     if dataplane.as_ref().is_some_and(|d| d.len() > MAX_DATAPLANE) {
         return Err(Error::TooLarge);
     }
-    let (mut advertised, mut instance) = (None, None);
+    let (mut advertised, mut instance, mut stored_config_start) = (None, None, None);
     if let Some(ValueKind::StructValue(dynamic)) = fields.fields.get("dynamicMetadata").and_then(|v| v.kind.as_ref()) {
         if let (Some(address), Some(port)) = (text(dynamic, ADVERTISED_ADDRESS), text(dynamic, "ursa.io/advertised-port")) {
             let port = port.parse().map_err(|_| Error::Port(port))?;
             advertised = Some(AdvertisedAddress { address, port });
         }
+        let time = |key| Timestamp::parse_rfc3339(&text(dynamic, key)?);
+        let times = time(stored_config::STARTED).zip(time(stored_config::WRITTEN));
+        stored_config_start = times.map(|(started, written)| StoredConfigStart { started, written });
         instance = text(dynamic, INSTANCE);
         if instance.as_ref().is_some_and(|i| i.len() > MAX_INSTANCE) {
             return Err(Error::Instance);
@@ -170,6 +177,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
                 .get("ipv6Enabled")
                 .is_some_and(|value| value.kind == Some(ValueKind::BoolValue(true))),
         instance: instance.map(Into::into),
+        stored_config_start,
         system_ca: text(fields, "systemCaPath").filter(|path| path.len() <= MAX_PATH).map(Into::into),
         spire_socket: path("spireAgent.socketPath").map(Into::into),
         files: files.map(Arc::new),

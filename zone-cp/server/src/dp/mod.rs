@@ -20,6 +20,7 @@ mod progress;
 pub mod questions;
 mod registrar;
 mod side_stream;
+pub mod stored_config;
 mod succession;
 pub mod token_uses;
 pub mod traffic;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use prost_types::{Struct, value::Kind as ValueKind};
 use serde_json::{Value, json};
-use ursa_model::Kind;
+use ursa_model::{Kind, Timestamp};
 use ursa_policy::ServiceDestination;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 use ursa_state::events::{EventReason, NewEvent};
@@ -52,6 +53,34 @@ async fn rejected_proxy_emits_a_throttled_event_with_the_reason() {
         "{refused:?}"
     );
     assert!(!refused[0].message.contains(&token), "no token in an event");
+}
+
+#[tokio::test]
+async fn start_from_stored_config_emits_an_event_unless_it_is_old_or_unreadable() {
+    let (now, written) = (Timestamp(Timestamp::now().0 / 1000 * 1000), Timestamp(1_700_000_000_000));
+    for (started, is_recorded) in [(now.rfc3339(), true), (written.rfc3339(), false), ("soon".to_owned(), false)] {
+        let zone = TestZone::start().await;
+        let times = [
+            ("ursa.io/started-from-stored-config", started),
+            ("ursa.io/stored-config-written", written.rfc3339()),
+        ];
+        let fields = times.map(|(key, time)| (key.to_owned(), time.into())).into();
+        let mut first = first_request("default.web", Some(&backend("web")));
+        let metadata = first.node.as_mut().unwrap().metadata.as_mut().unwrap();
+        let dynamic = ValueKind::StructValue(Struct { fields });
+        metadata.fields.insert("dynamicMetadata".to_owned(), dynamic.into());
+        let (requests, mut responses) = zone.stream(Some(&zone.token_for("web", "backend")), first).await;
+        responses.message().await.unwrap().unwrap();
+        drop((requests, responses));
+        let events = until(&zone, EventReason::ProxyDisconnected).await;
+        let event = events
+            .into_iter()
+            .find(|event| event.reason == EventReason::StartedFromStoredConfig);
+        let times = event
+            .and_then(|event| event.details)
+            .map(|details| (details.started, details.written));
+        assert_eq!(times, is_recorded.then_some((Some(now.0), Some(written.0))));
+    }
 }
 
 #[tokio::test]
