@@ -35,6 +35,7 @@ dataPlane:
     requests: { cpu: 50m, memory: 64Mi }
     limits: { memory: 512Mi }
   initResources: {}             # resources of the init container kuma-init; by default those of the sidecar
+  storeConfig: true             # sidecars, ingresses and Gateways keep their configuration and keys in memory, so their containers restart without the zone
 
 # The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/guides/run-pods-without-net-admin.md.
 cni:

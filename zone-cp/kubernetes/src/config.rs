@@ -33,6 +33,8 @@ pub struct Config {
     pub sidecar_resources: ResourceRequirements,
     /// The `resources` of the init container that redirects a Pod's traffic. Default: those of the sidecar.
     pub init_resources: Option<ResourceRequirements>,
+    /// Whether sidecars and Gateways store their configuration, so that their containers restart without a control plane. Default true.
+    pub store_config: bool,
     /// Names of ContainerPatches for the sidecars of all Pods. Default: none.
     pub container_patches: Vec<String>,
     /// Whether the socket of the SPIRE agent is mounted into sidecars. A Pod can override this. Default false.
@@ -83,6 +85,7 @@ impl Default for Config {
             trial_pods: true,
             sidecar_resources: requirements("50m", "64Mi", "512Mi"),
             init_resources: None,
+            store_config: true,
             container_patches: Vec::new(),
             spire: false,
             cni: false,

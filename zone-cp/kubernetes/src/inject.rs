@@ -99,6 +99,8 @@ pub(super) struct Sidecar {
     pub(super) resources: ResourceRequirements,
     /// The resource requests and limits of the init container, if they differ from the sidecar's.
     pub(super) init_resources: Option<ResourceRequirements>,
+    /// Whether the sidecar stores its configuration.
+    pub(super) store_config: bool,
 }
 
 /// Why a Pod cannot have a sidecar. The text is for the user who creates the Pod.
@@ -205,6 +207,7 @@ fn inject(
     }
     let mut init = containers::init(sidecar, containers::redirect_flags(pod, sidecar, &not_redirected)?);
     init.resources = Some(sidecar.resources_of_init(patches));
+    let state = containers::mount_state(&mut proxy, sidecar);
     annotations::apply(pod, &mut proxy)?;
     let spire = uses_spire(pod, sidecar)?.then(|| containers::mount_spire(&mut proxy));
     if sidecar.cni {
@@ -231,7 +234,7 @@ fn inject(
     for (index, container) in injected.into_iter().enumerate() {
         changes.add(&format!("{INIT_CONTAINERS}/{index}"), container);
     }
-    add_volumes(spec, spire.into_iter().chain(containers::volumes()), &mut changes);
+    add_volumes(spec, spire.into_iter().chain(containers::volumes()).chain(state), &mut changes);
     let mut labels = pod.labels().clone();
     labels.insert(MESH.into(), mesh.into());
     changes.add(LABELS, labels);
@@ -319,7 +322,15 @@ pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: i64) -> (Co
     // No application runs beside this proxy, so its SIGTERM comes in time to start the drain.
     proxy.lifecycle.get_or_insert_default().pre_stop = Some(containers::stop_delay(stop_delay));
     let spire = sidecar.spire.then(|| containers::mount_spire(&mut proxy));
-    (proxy, containers::volumes().into_iter().chain(spire).collect())
+    // A changed template restarts a Gateway, so one that is pinned to an image without the feature keeps its template.
+    let is_unchanged = sidecar.store_config && is_before_0_7(&sidecar.image);
+    let state = (!is_unchanged).then(|| containers::mount_state(&mut proxy, sidecar)).flatten();
+    (proxy, containers::volumes().into_iter().chain(spire).chain(state).collect())
+}
+
+/// Whether the tag of an image names a release before 0.7. The chart's `ingress.yaml` has the same rule.
+fn is_before_0_7(image: &str) -> bool {
+    (1..7).any(|minor| image.contains(&format!(":0.{minor}.")))
 }
 
 fn uses_spire(pod: &Pod, sidecar: &Sidecar) -> Result<bool, Error> {

@@ -166,6 +166,7 @@ impl Replica {
             cni: config.cni,
             resources: config.sidecar_resources.clone(),
             init_resources: config.init_resources.clone(),
+            store_config: config.store_config,
             ca_pem: of_proxies.ca_pem().to_owned(),
         };
         Ok(Self { place, sidecar, tls })

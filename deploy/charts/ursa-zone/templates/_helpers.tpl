@@ -41,7 +41,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $_ := set $settings "kubernetes" (dict "enabled" true "namespace" .Release.Namespace "account" (include "name" .) "service" (include "name" .) "sidecar_image" (include "ursa.image" (list . .Values.dataPlane.image)) "container_patches" (default list .Values.dataPlane.containerPatches)) -}}
 {{- /* Other objects of the chart depend on these settings. */ -}}
 {{- $values := dict "webhooks" "controlPlane.webhooks.port" "beside_kuma" "besideKuma" "cni" "cni.enabled" "spire" "spire.enabled" "gateway_namespaces" "gateway.namespaces" "global_api" "globalObjects.existingSecret"
-  "sidecar_image" "dataPlane.image" "sidecar_pull_secrets" "image.pullSecrets" "sidecar_resources" "dataPlane.resources" "init_resources" "dataPlane.initResources" "container_patches" "dataPlane.containerPatches" -}}
+  "sidecar_image" "dataPlane.image" "sidecar_pull_secrets" "image.pullSecrets" "sidecar_resources" "dataPlane.resources" "init_resources" "dataPlane.initResources" "container_patches" "dataPlane.containerPatches"
+  "store_config" "dataPlane.storeConfig" -}}
 {{- range $key, $value := .Values.controlPlane.config.kubernetes -}}
 {{- if hasKey $values $key -}}
 {{- fail (printf "the chart sets controlPlane.config.kubernetes.%s: use the value %s instead" $key (get $values $key)) -}}
@@ -64,6 +65,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 {{- if eq (toString (.Values.restartWorkloads).trialPods) "false" -}}
 {{- $_ := set $settings.kubernetes "trial_pods" false -}}
+{{- end -}}
+{{- if eq (toString .Values.dataPlane.storeConfig) "false" -}}
+{{- $_ := set $settings.kubernetes "store_config" false -}}
 {{- end -}}
 {{- if .Values.besideKuma -}}
 {{- $_ := set $settings.kubernetes "beside_kuma" true -}}

@@ -48,6 +48,7 @@ impl Cluster {
                     cni: false,
                     resources: crate::Config::default().sidecar_resources,
                     init_resources: None,
+                    store_config: true,
                 },
                 namespaces: vec!["shop".into()],
             },

@@ -29,6 +29,8 @@ pub(super) const IMAGE_VARIABLE: &str = "INJECTED_IMAGE";
 pub(super) const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 pub(super) const WORK_VOLUME: &str = "ursa-sidecar";
 const TOKEN_VOLUME: &str = "ursa-token";
+const STATE_VOLUME: &str = "ursa-state";
+const STATE_FOLDER: &str = "/var/lib/ursa";
 pub(super) const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
 
@@ -206,6 +208,33 @@ pub(super) fn volumes() -> [Volume; 2] {
             ..Volume::default()
         },
     ]
+}
+
+/// Mounts the folder for the stored configuration in the sidecar's container, and returns its volume. If the zone has switched that off, it
+/// tells the sidecar instead. Both are variables, because an image before 0.7 refuses unknown flags.
+///
+/// The file has private keys, so the volume is in memory. It outlives a container, but not the Pod or a reboot.
+/// Source: <https://kubernetes.io/docs/concepts/storage/volumes/#emptydir>.
+pub(super) fn mount_state(proxy: &mut Container, sidecar: &Sidecar) -> Option<Volume> {
+    let variables = proxy.env.get_or_insert_default();
+    if !sidecar.store_config {
+        variables.push(variable("STORE_CONFIG", "false"));
+        return None;
+    }
+    // The volume's root is open to all users. The sidecar creates this folder for itself.
+    variables.push(variable("STATE_DIRECTORY", &format!("{STATE_FOLDER}/proxy")));
+    proxy
+        .volume_mounts
+        .get_or_insert_default()
+        .push(mount(STATE_VOLUME, STATE_FOLDER, false));
+    Some(Volume {
+        name: STATE_VOLUME.into(),
+        empty_dir: Some(EmptyDirVolumeSource {
+            size_limit: Some(Quantity("100Mi".into())),
+            medium: Some("Memory".into()),
+        }),
+        ..Volume::default()
+    })
 }
 
 /// Mounts the socket of the SPIRE agent in the sidecar's container, and returns its volume.

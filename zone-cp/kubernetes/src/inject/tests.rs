@@ -5,6 +5,7 @@ use super::{containers::SPIRE_VOLUME, *};
 mod copies;
 mod limits;
 mod neighbours;
+mod stored_config;
 
 fn sidecar() -> Sidecar {
     Sidecar {
@@ -20,6 +21,7 @@ fn sidecar() -> Sidecar {
         cni: false,
         resources: serde_json::from_value(json!({"limits": {"memory": "1Gi"}})).unwrap(),
         init_resources: None,
+        store_config: true,
     }
 }
 

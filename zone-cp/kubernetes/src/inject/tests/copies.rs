@@ -39,7 +39,7 @@ fn copy_without_init_containers_gets_each_volume_once() {
     copy["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "ursa-token", "mountPath": "/token"}]);
     let volumes = admit(&copy)["spec"]["volumes"].as_array().unwrap().len();
     assert_eq!(
-        volumes, 3,
+        volumes, 4,
         "the application's own volume stays, and the API server refuses the duplicate"
     );
 }
