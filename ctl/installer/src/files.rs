@@ -13,6 +13,10 @@ pub(crate) const CONFIGURATION: &str = "/etc/ursa";
 pub(crate) const WORKLOADS: &str = "/etc/ursa/workloads";
 pub(crate) const CREDENTIALS: &str = "/etc/ursa/credentials";
 pub(crate) const STATE: &str = "/var/lib/ursa";
+/// The state folders of the proxies, which have their stored configurations. The proxies' units create them.
+pub(crate) const PROXY_STATE: &str = "/var/lib/ursa/proxies";
+/// The file with variables for all proxies of this machine.
+pub(crate) const PROXY_VARIABLES: &str = "/etc/ursa/proxies.env";
 pub(crate) const ZONE_INGRESS: &str = "/etc/ursa/zone-ingress.yaml";
 
 /// The Unix group that may read a file, in addition to root.

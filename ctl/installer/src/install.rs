@@ -256,6 +256,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
     record.address = address.to_string();
     record.control_planes = vec!["https://localhost:5678".to_owned()];
     record.write()?;
+    arguments.switch_off_stored_config()?;
 
     let mut journal = Journal::default();
     match start(&mut journal, arguments, &record, address) {
@@ -407,6 +408,7 @@ fn workload(arguments: &VmInstallArgs, mut record: Record, token: &Token) -> Res
                 ));
             }
         };
+        arguments.switch_off_stored_config()?;
         join(&mut record, planned, credentials, arguments.force)
     })
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::{CREDENTIALS, Reader, STATE, replace};
+use crate::files::{CREDENTIALS, PROXY_STATE, Reader, STATE, replace};
 use crate::plane::{LocalClient, Plane, Ports};
 use crate::stop::{InstallError, Result};
 
@@ -67,6 +67,11 @@ impl Workload {
     /// The sidecar's working folder.
     pub(crate) fn work_dir(&self) -> PathBuf {
         Path::new("/run/ursa").join(&self.name)
+    }
+
+    /// The folder with the sidecar's stored configuration.
+    pub(crate) fn state_dir(&self) -> String {
+        format!("{PROXY_STATE}/{}", self.name)
     }
 
     /// The port of the sidecar's DNS resolver.

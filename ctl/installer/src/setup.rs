@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::files::File;
+use crate::files::{File, Journal, PROXY_VARIABLES, Reader};
 use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::system::{self, is_active};
@@ -38,6 +38,10 @@ pub struct VmInstallArgs {
     /// data folder, and daily backups
     #[arg(long)]
     pub production: bool,
+    /// Do not let the proxies of this machine store their configuration and keys on its disk. They then need their zone control plane
+    /// at each start. A proxy that runs already stores them until you restart it
+    #[arg(long)]
+    pub no_stored_config: bool,
     /// On the machine of a zone: also add this workload, as `ursactl vm add-workload` does
     #[arg(long, value_name = "NAME")]
     pub workload: Option<String>,
@@ -56,6 +60,19 @@ pub struct VmInstallArgs {
     /// Overwrite files that were edited by hand
     #[arg(long, help_heading = "Installation")]
     pub force: bool,
+}
+
+impl VmInstallArgs {
+    /// Applies `--no-stored-config`, before any proxy starts. A failed installation does not undo it.
+    pub(crate) fn switch_off_stored_config(&self) -> Result<()> {
+        // A variable survives a rollback, but a release before 0.7 would refuse the setting in a proxy's configuration file.
+        let text = "# Written by `ursactl vm install --no-stored-config`. To undo it, delete this file and restart the proxies.\n\
+            STORE_CONFIG=false\n";
+        match self.no_stored_config {
+            true => Journal::default().write(&File::new(PROXY_VARIABLES, text, Reader::Proxies)),
+            false => Ok(()),
+        }
+    }
 }
 
 /// Validates the name of a zone beside the global control plane, whose context is called `global`.

@@ -16,7 +16,7 @@ use ursa_runtime::document::from_yaml;
 
 use crate::configuration::{self, ca_file, names};
 use crate::files::{File, Journal, Reader};
-use crate::packages::with_package;
+use crate::packages::{remove, with_package};
 use crate::plane::Ports;
 use crate::record::{Record, Redirection, Workload};
 use crate::setup::{VmInstallArgs, show};
@@ -115,9 +115,11 @@ pub(crate) fn take_over(arguments: &VmInstallArgs, mut record: Record, old: &str
     ]);
     record.workloads.push(workload.clone());
     with_package(arguments.bundle.as_deref(), || {
+        arguments.switch_off_stored_config()?;
         let mut journal = Journal::default();
         replace(&mut journal, old, &record, &workload, &files).map_err(|why| {
             journal.undo();
+            let _ = remove(&workload.state_dir());
             let restored = rules.as_deref().map_or(Ok(()), |rules| install_rules(rules, &["--persist"]));
             match restored.and(system::run("systemctl", &["enable", "--now", "--quiet", old])) {
                 Ok(_) => InstallError::failed(format!("{why}\n{old} runs again")),

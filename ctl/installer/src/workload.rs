@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::configuration::{self, ca_file, first, names, redirection};
 use crate::files::{CONFIGURATION, File, Journal, Reader, STATE, WORKLOADS};
+use crate::packages;
 use crate::plane::Plane;
 use crate::record::{MAX_WORKLOADS, Record, Redirection, Workload};
 use crate::stop::{InstallError, MachineStateAfterError, Result};
@@ -228,6 +229,9 @@ pub(crate) fn join(record: &mut Record, workload: Workload, credentials: Credent
                 eprintln!("warning: {why}");
             }
             journal.undo();
+            if record.workload(&workload.name).is_none() {
+                let _ = packages::remove(&workload.state_dir());
+            }
             return Err(why);
         }
     }
@@ -392,6 +396,7 @@ pub(crate) fn end(workload: &Workload) -> Result<()> {
     let _ = std::fs::remove_file(names(workload).path);
     system::run("systemctl", &["disable", "--now", "--quiet", &workload.unit()])?;
     let _ = std::fs::remove_file(workload.token_file());
+    packages::remove(&workload.state_dir())?;
     let folder = format!("{WORKLOADS}/{}", workload.name);
     std::fs::remove_dir_all(&folder).map_err(|error| InstallError::because(format_args!("cannot remove {folder}"), &error))
 }
