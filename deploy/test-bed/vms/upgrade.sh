@@ -74,6 +74,7 @@ stage() {
 }
 # release PROGRAMS: prints their version, such as 1.2.
 release() { "$1/zone-cp" --version | cut -d ' ' -f 2 | cut -d . -f 1,2; }
+has_stored() { on "$1" sh -c 'ls /var/lib/ursa/proxies/*/stored-config'; }
 says() { ctl rollout status upgrade-proxies | grep -E "$1"; }
 
 # --- The last release ---------------------------------------------------------------------------------------------------
@@ -134,10 +135,14 @@ yes 'select pg_backend_pid(), pg_sleep(0.2);' | sql >"$out/session" 2>&1 &
 start_calls
 for name in "${services[@]}"; do
   check "$name is upgraded" "its connections stay open.*Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz
+  check "stores its configuration on the disk" "exit 0" comes has_stored "$name"
   check "and goes back" "its connections stay open.*Version 1.0.0 runs again.*exit 0" on "$name" ursactl vm rollback
+  # Release 0.6 would not keep the file up to date.
+  [ "$(release "$old")" != 0.6 ] || check "which deletes the file" "exit 2" has_stored "$name"
 done
 check "the last release stages the new one" "Version 1.1.0 is staged.*exit 0" stage 1.1.0
 check "a rollout upgrades its sidecars" "passed its last wave.*1.1.0 1.1.0 1.1.0 exit 0" eval 'roll_out --follow && versions'
+check "they store their configuration again" "exit 0" comes has_stored "$other"
 check "the PostgreSQL session is open" "exit 0" session_is_open
 check "each zone gets its own key" "exit 0" ctl token rotate-key dataplane --mesh default --per-zone
 judge_calls "no call has failed while the old sidecars were replaced"
