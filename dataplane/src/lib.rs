@@ -103,6 +103,8 @@ pub enum Error {
 /// The program cannot start. Later failures are reported by the exit status.
 pub fn run(args: &DataplaneRunArgs) -> Result<ExitStatus, Error> {
     let mut config = args.load()?;
+    // `own.address` may come from the stored configuration, so the state folder must be known before the Dataplane is read.
+    config.proxy.state_dir = config.proxy.state_dir.take().or(args.proxy.host().state_dir);
     let redirection = transparent::read(&config)?;
     // Set here so that the printed configuration shows the effective value.
     config.dns_enabled = Some(redirection.dns_port.is_some());

@@ -122,7 +122,7 @@ pub struct ProxyArgs {
     state_dir_default: Option<String>,
 
     /// Store what Envoy has accepted, and start from it when no control plane answers; needs --work-dir [default: true]
-    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Envoy")]
+    #[arg(long, value_name = "BOOL", env = "STORE_CONFIG", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Envoy")]
     pub store_config: Option<bool>,
 
     /// On SIGTERM: longest wait for connections to end before they are cut [default: 30s]

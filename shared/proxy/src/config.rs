@@ -18,6 +18,9 @@ use crate::{host, stored, token};
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
 /// Maximum drain time. A value of more than a day is probably a typo, and is rejected.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
+/// A link in the working folder that names the state folder. The package creates it for a sidecar that restarts hot from a release before
+/// 0.7, and so lacks `$STATE_DIRECTORY` (`deploy/vm/scripts/installed.sh`).
+const STATE_LINK: &str = "state";
 
 /// Settings of one proxy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -251,7 +254,8 @@ impl ProxyConfig {
     /// Returns the folder of the stored configuration. A proxy with a temporary working folder has none.
     pub(crate) fn state_folder(&self) -> Option<PathBuf> {
         let work_dir = self.work_dir.as_ref()?;
-        std::path::absolute(self.state_dir.as_ref().unwrap_or(work_dir)).ok()
+        let linked = || std::fs::read_link(work_dir.join(STATE_LINK)).ok();
+        std::path::absolute(self.state_dir.clone().or_else(linked).as_ref().unwrap_or(work_dir)).ok()
     }
 
     /// Returns the address that the proxy had in its last run, if this machine still has it. Reads the stored configuration.
@@ -343,6 +347,20 @@ mod tests {
         assert_eq!(problems(&config), "");
         assert_eq!(config.control_plane.addresses, ["https://localhost:5678"]);
         assert_eq!((config.drain.time, config.readiness.port), (Duration::from_secs(30), 9902));
+    }
+
+    #[test]
+    fn state_folder_is_the_given_one_or_the_linked_one_or_the_working_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = ProxyConfig {
+            work_dir: Some(dir.path().into()),
+            ..ProxyConfig::default()
+        };
+        assert_eq!(config.state_folder(), config.work_dir);
+        std::os::unix::fs::symlink("/linked", dir.path().join(STATE_LINK)).unwrap();
+        assert_eq!(config.state_folder(), Some("/linked".into()));
+        config.state_dir = Some("/given".into());
+        assert_eq!(config.state_folder(), config.state_dir);
     }
 
     #[test]
