@@ -310,12 +310,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
     own_zone::set_pings(&mut cluster);
-    // A TCP port's clusters, and those of a MeshTCPRoute, carry connections whose reader may pause.
-    let tcp_routes = builder.matched.outbound.get(&Kind::MeshTCPRoute);
-    let may_carry_tcp = !backend.port.is_http_like() || tcp_routes.is_some_and(|rules| rules.iter().next().is_some());
-    if let Some(pings) = cluster.http.as_mut().and_then(|http| http.pings.as_mut()).filter(|_| may_carry_tcp) {
-        pings.ack_timeout = None;
-    }
+    own_zone::let_tcp_readers_pause(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     of_service::adapt(backend, &mut cluster);
     cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, backend, !builder.lacks_route_filters);
