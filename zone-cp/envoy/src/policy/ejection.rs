@@ -21,6 +21,9 @@ use crate::{
 /// Default connect timeout of a TCP port whose connections are retried. Some connections wait for this long whenever the ejection of a
 /// vanished machine ends. It includes the TLS handshake, so a shorter one would add retries to an overloaded proxy's work.
 const RETRIED_CONNECT: Duration = Duration::from_secs(4);
+/// Ejection time at such a port in the caller's zone, which Envoy rounds up to 2 s. A restart of the application ejects an instance there,
+/// and the others may not bear its load for longer than necessary.
+const BRIEF_EJECTION: Duration = Duration::from_millis(1500);
 
 /// Sets the outlier detection of a port's cluster, unless a policy decides which instances get calls. Call it after the policies are
 /// applied. Returns the endpoints that the cluster's retries can use as a reserve.
@@ -59,7 +62,11 @@ pub(crate) fn set_default(matched: &ProxyPolicies, to: &DestinationPort<'_>, clu
     }
     // At a TCP port of another zone, a host is an ingress. A failed connection may be the fault of one instance behind it.
     let waits = is_http || cluster.leg.is_some();
-    cluster.breaker.outliers = Some(of_unreachable_hosts(waits));
+    let outliers = cluster.breaker.outliers.insert(of_unreachable_hosts(waits));
+    if is_reconnected && !waits {
+        outliers.interval = Some(Duration::from_secs(1));
+        (outliers.base_ejection_time, outliers.max_ejection_time) = (Some(BRIEF_EJECTION), Some(BRIEF_EJECTION));
+    }
     match () {
         () if is_retried => ReserveKind::Sick,
         () if is_reconnected => ReserveKind::Refusing,
