@@ -33,7 +33,7 @@ pub const CA_LIFETIME: Duration = Duration::days(3650);
 /// Certificates are backdated by this much, so that a machine whose clock is behind accepts new ones. Kuma allows 10 s.
 pub const BACKDATE: Duration = Duration::minutes(5);
 /// Maximum jitter of [`renew_at`], as a fraction of the lifetime.
-pub const MAX_RENEW_JITTER: f64 = 0.1;
+pub const MAX_RENEW_JITTER: f64 = 0.03;
 
 /// Why a CA cannot be loaded or cannot issue a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -378,8 +378,9 @@ impl CertificateAuthority {
     }
 }
 
-/// Returns when to renew a certificate: at two thirds of its lifetime, shifted by `jitter`. The jitter is a fraction of the lifetime (-0.1..=0.1),
-/// chosen once per certificate, so that certificates that were issued together are not renewed together.
+/// Returns when to renew a certificate: after a sixth of its lifetime, shifted by `jitter`. So at least four fifths of the lifetime are left
+/// whenever an outage of the control plane begins. The jitter is a fraction of the lifetime, within [`MAX_RENEW_JITTER`] of zero. Choose it
+/// once per certificate, so that certificates that were issued together are not renewed together.
 pub fn renew_at(not_before: OffsetDateTime, not_after: OffsetDateTime, jitter: f64) -> OffsetDateTime {
     let jitter = if jitter.is_finite() {
         jitter.clamp(-MAX_RENEW_JITTER, MAX_RENEW_JITTER)
@@ -387,7 +388,7 @@ pub fn renew_at(not_before: OffsetDateTime, not_after: OffsetDateTime, jitter: f
         0.0
     };
     let life = (not_after - not_before).max(Duration::ZERO);
-    not_before.saturating_add(life * (2.0 / 3.0 + jitter))
+    not_before.saturating_add(life * (1.0 / 6.0 + jitter))
 }
 
 /// The trust domain in the URI SAN of a CA. An operator's CA may have none.

@@ -1,4 +1,4 @@
-//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews the certificate at two thirds of its lifetime.
+//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews the certificate after a sixth of its lifetime.
 //! Each update checks only the proxies that a change affects or whose certificate is due for renewal.
 //!
 //! A proxy loses its certificate only when no MeshIdentity provides one for it any more. The proxy keeps its certificate while its
@@ -15,7 +15,7 @@ use rand::RngExt;
 use time::OffsetDateTime;
 use tracing::info;
 use ursa_model::kuma_tags;
-use ursa_pki::{CertificateAuthority, SpiffeId, trust::CertFingerprint};
+use ursa_pki::{CertificateAuthority, SpiffeId, ca::MAX_RENEW_JITTER, trust::CertFingerprint};
 use ursa_policy::identity::tags_of;
 use ursa_zone_world::{
     authority::CaState,
@@ -272,8 +272,10 @@ fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> 
 
 fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
     let svid = ca.issue_with_uris(&basis.spiffe_id, &basis.further_uris, basis.expiry, now)?;
-    let jitter: f64 = rand::rng().random_range(-0.1..0.1);
-    let renew_at = ursa_pki::ca::renew_at(now, svid.not_after, jitter).max(now.saturating_add(MIN_RENEWAL));
+    let jitter: f64 = rand::rng().random_range(-MAX_RENEW_JITTER..MAX_RENEW_JITTER);
+    // Use the configured lifetime. A certificate that ends early, with its CA, gains nothing from more frequent renewals.
+    let full_end = now.saturating_add(basis.expiry.try_into().unwrap_or(time::Duration::MAX));
+    let renew_at = ursa_pki::ca::renew_at(now, full_end, jitter).min(svid.not_after);
     Ok(Entry {
         basis: basis.clone(),
         svid: Arc::new(IssuedSvid {
@@ -286,6 +288,6 @@ fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Resul
             not_before: svid.not_before.unix_timestamp(),
             not_after: svid.not_after.unix_timestamp(),
         }),
-        renew_at,
+        renew_at: renew_at.max(now.saturating_add(MIN_RENEWAL)),
     })
 }

@@ -443,11 +443,11 @@ fn certificates_are_issued_to_connected_proxies_kept_and_renewed() {
         (first.spiffe_id.as_str(), first.secret_name.as_str()),
         ("spiffe://default.west.mesh.local/workload/backend", "kri_mid_default___identity_")
     );
-    let again = update(&mut issuer, &connected, t0 + Duration::hours(10)).unwrap();
+    let again = update(&mut issuer, &connected, t0 + Duration::hours(3)).unwrap();
     assert!(Arc::ptr_eq(&first, &again), "issued anew without need");
     let due = issuer.next_renewal(t0).unwrap();
     assert!(
-        due > std::time::Duration::from_secs(13 * 3600) && due < std::time::Duration::from_secs(19 * 3600),
+        due > std::time::Duration::from_secs(3 * 3600) && due < std::time::Duration::from_secs(5 * 3600),
         "{due:?}"
     );
     let renewed = update(&mut issuer, &connected, t0 + due + Duration::seconds(1)).unwrap();

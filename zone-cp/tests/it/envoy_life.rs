@@ -113,7 +113,7 @@ async fn until_instant(end: Instant) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_renewed_under_traffic() {
-    renewals(22, "10s", "1s").await;
+    renewals(10, "10s", "1s").await;
 }
 
 /// The long version of the test, for `make renewals`.

@@ -301,9 +301,10 @@ fn debug_output_hides_private_keys() {
 }
 
 #[test]
-fn renewal_is_due_at_two_thirds_of_the_lifetime() {
+fn renewal_leaves_19_of_24_hours() {
     let (begin, end) = (now(), now() + Duration::hours(24));
-    assert_eq!(renew_at(begin, end, 0.0), begin + Duration::hours(16));
+    assert_eq!(renew_at(begin, end, 0.0), begin + Duration::hours(4));
+    assert!(end - renew_at(begin, end, 1.0) > Duration::hours(19));
     assert!(renew_at(begin, end, f64::NAN) == renew_at(begin, end, 0.0));
     assert_eq!(renew_at(end, begin, 0.0), end, "nothing to wait for");
 }
@@ -315,6 +316,6 @@ proptest! {
         let at = renew_at(begin, end, jitter);
         prop_assert!(begin <= at && at <= end);
         let part = (at - begin) / (end - begin).max(Duration::SECOND);
-        prop_assert!(life == 0 || (0.56..0.78).contains(&part), "{part}");
+        prop_assert!(life == 0 || (0.13..0.2).contains(&part), "{part}");
     }
 }

@@ -14,7 +14,7 @@ use ursa_state::events::EventReason;
 use ursa_traffic::cause::ChangeId;
 use ursa_zone_world::{
     phase::ProxyPhase,
-    proxy::{ProxyId, SidecarFiles},
+    proxy::{IssuedSvid, ProxyId, SidecarFiles},
     world::{MeshSnapshot, ZoneSnapshot},
 };
 use ursa_zone_xds::{
@@ -62,8 +62,8 @@ pub(super) struct StreamTask<'a> {
     built: Option<Built>,
     /// Names of the listeners of the proxy's inbounds.
     inbounds: Vec<String>,
-    /// Serial number of the certificate that was last written to the insight.
-    certificate: String,
+    /// The certificate that was last written to the insight.
+    certificate: Option<Arc<IssuedSvid>>,
     /// KRIs of the MeshTrusts that were last written to the insight.
     trusts: Vec<String>,
     /// The configuration warnings that were last reported.
@@ -108,7 +108,7 @@ impl<'a> StreamTask<'a> {
             machine: AdsStateMachine::new(),
             built: None,
             inbounds: Vec::new(),
-            certificate: String::new(),
+            certificate: None,
             trusts: Vec::new(),
             left_out: Vec::new(),
             progress: Progress::default(),
@@ -283,13 +283,16 @@ impl<'a> StreamTask<'a> {
         self.inbounds = inbounds(mesh, self.proxy);
         let trusts = || mesh.trusts.iter().filter_map(|t| Kri::of(&t.resource)).map(|k| k.to_string());
         match world.svids.get(self.proxy) {
-            Some(svid) if svid.serial != self.certificate => {
-                self.certificate.clone_from(&svid.serial);
+            Some(svid) if self.certificate.as_ref().is_none_or(|known| known.serial != svid.serial) => {
+                let before = self.certificate.replace(svid.clone());
                 self.trusts = trusts().collect();
                 self.server.insights.certificate(self.proxy, svid, self.trusts.clone());
-                let end = u64::try_from(svid.not_after).unwrap_or(0).saturating_mul(1_000);
-                let message = format!("it has a certificate for {} until {}", svid.spiffe_id, Timestamp(end).rfc3339());
-                self.server.record_event(self.proxy, EventReason::CertificateIssued, message);
+                let end = |svid: &IssuedSvid| Timestamp(u64::try_from(svid.not_after).unwrap_or(0).saturating_mul(1_000));
+                // Routine renewals would push all other events out of a large zone's log.
+                if before.is_none_or(|old| (&old.spiffe_id, old.ca) != (&svid.spiffe_id, svid.ca) || end(&old) < Timestamp::now()) {
+                    let message = format!("it has a certificate for {} until {}", svid.spiffe_id, end(svid).rfc3339());
+                    self.server.record_event(self.proxy, EventReason::CertificateIssued, message);
+                }
             }
             Some(_) if !trusts().eq(self.trusts.iter().cloned()) => {
                 self.trusts = trusts().collect();
