@@ -95,7 +95,23 @@ async fn caller_at(mesh: &OutageMesh, address: Ipv4Addr, column: OutageProtocol)
         .await
 }
 
+/// Starts a mesh with these services, and with so many others that its permission for everybody loads none in advance.
 async fn start(services: &[&'static str]) -> Option<OutageMesh> {
+    let mesh = start_small(services).await?;
+    for number in 0..20 {
+        let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "tcp"}, "endpoints": [{"address": "127.0.0.1", "port": 9}]});
+        mesh.global()
+            .put(resource("MeshExternalService", &format!("unused-{number}"), spec))
+            .await
+            .unwrap();
+    }
+    let east = mesh.clouds.zone("east").unwrap();
+    let unused = async || east.get("/meshes/default/meshexternalservices").await.unwrap();
+    wait::for_state("zone east has the other services", unused, |list| items(list, "items").len() == 20).await;
+    Some(mesh)
+}
+
+async fn start_small(services: &[&'static str]) -> Option<OutageMesh> {
     let mut mesh = OutageMesh::start().await?;
     for service in services {
         mesh.add_service(service, 1).await;
@@ -252,6 +268,20 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
     }
     expect_success(&lasting).await;
     assert_eq!(first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await, 1);
+}
+
+#[tokio::test]
+async fn first_call_in_a_small_mesh_works_during_zone_outage() {
+    let Some(mut mesh) = start_small(&["a"]).await else { return };
+    let web = Web::start(&mut mesh, 1).await;
+    web.expect_services(&mesh, &["web permitted", "a permitted"]).await;
+    let listeners = async || web.number(&mesh, "total_listeners_active").await;
+    wait::for_state("web-1 has the listeners", listeners, |number| *number >= 2 + 4).await;
+    web.resolve(&mesh, "a").await.unwrap();
+    mesh.clouds.signal("east", Signal::SIGKILL).unwrap().wait().await.unwrap();
+    for column in COLUMNS {
+        expect_success(&web.caller(&mesh, "a", column).await).await;
+    }
 }
 
 /// Opens and closes a connection to each of 3,000 consecutive virtual IPs that belong to no service.

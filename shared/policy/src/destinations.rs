@@ -3,7 +3,7 @@
 
 use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
-use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 use ursa_model::{
     Kind, Kri, Labels, Resource, ResourceOrigin, Timestamp,
     kind::{
@@ -22,11 +22,13 @@ pub use self::{
         callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_backend_near,
         resolve_outbound, unmatched_backends,
     },
+    scope::ServiceScope,
 };
 use crate::parsed::ParsedResource;
 
 mod guards;
 mod references;
+mod scope;
 
 /// A destination of requests.
 #[derive(Clone, Debug)]
@@ -194,6 +196,7 @@ pub struct DestinationIndex {
     /// Indexed by KRI without section. If several destinations share a KRI, lookups return the oldest.
     by_kri: Index<Kri>,
     by_display_name: Index<String>,
+    by_scope: HashTrieMapSync<ServiceScope, RedBlackTreeSetSync<SortKey>>,
     /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<ParsedResource<MeshMultiZoneService>>>,
     /// For each label of [`TOPOLOGY`], the number of services that use it for locality-aware routing. Such a service prefers instances that
@@ -405,6 +408,10 @@ impl DestinationIndex {
         self.by_kri.set(destination.kri(), &place, Some(&destination));
         self.by_display_name
             .set(resource.display_name().to_owned(), &place, Some(&destination));
+        for scope in ServiceScope::all_of(resource) {
+            let places = self.by_scope.get(&scope).cloned().unwrap_or_default();
+            self.by_scope.insert_mut(scope, places.insert(place.clone()));
+        }
         self.all.insert_mut(place, destination);
     }
 
@@ -415,6 +422,26 @@ impl DestinationIndex {
         }
         self.by_kri.set(Kri::of(resource).unwrap_or_default(), &place, None);
         self.by_display_name.set(resource.display_name().to_owned(), &place, None);
+        for scope in ServiceScope::all_of(resource) {
+            match self.by_scope.get(&scope).map(|places| places.remove(&place)) {
+                Some(places) if !places.is_empty() => self.by_scope.insert_mut(scope, places),
+                _ => drop(self.by_scope.remove_mut(&scope)),
+            }
+        }
+    }
+
+    /// Returns the destinations of a scope, oldest first.
+    pub fn in_scope<'s>(&'s self, scope: &ServiceScope) -> impl Iterator<Item = &'s ServiceDestination> + use<'s> {
+        self.by_scope
+            .get(scope)
+            .into_iter()
+            .flatten()
+            .filter_map(|place| self.all.get(place))
+    }
+
+    /// Returns the number of destinations in a scope.
+    pub fn count_in(&self, scope: &ServiceScope) -> usize {
+        self.by_scope.get(scope).map_or(0, RedBlackTreeSetSync::size)
     }
 
     /// All destinations, oldest first.

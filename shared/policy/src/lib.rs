@@ -32,6 +32,7 @@ pub mod order;
 pub mod outbound;
 pub mod parsed;
 pub mod paths;
+pub mod permitted;
 pub mod policy;
 pub mod proxy;
 pub mod select;

@@ -27,6 +27,7 @@ use crate::{
     support::{DemoAddresses, MESH, ZoneFixture, east, labels as label_map, spiffe_id},
 };
 
+mod permitted;
 mod pods;
 
 const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
+use ursa_policy::destinations::ServiceScope;
+
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConfigDependencyKey {
@@ -42,8 +44,10 @@ pub enum ConfigDependencyKey {
     CustomNames,
     /// The remembered calls of one workload, by the name of the Config that stores them.
     Called(Arc<str>),
-    /// The services whose permissions name this SPIFFE ID.
+    /// The permissions that allow this SPIFFE ID, or a group of prefixes.
     Permitted(Arc<str>),
+    /// The destinations of a scope that has few of them. It does not change while the scope is large.
+    SmallScope(Arc<ServiceScope>),
 }
 
 /// The changes in one mesh.

@@ -1,5 +1,5 @@
 //! Chooses the services for a sidecar in on-demand mode. A service is chosen if the sidecar has requested the service, if the sidecar's
-//! workload has called the service before, or if the service's permissions name the sidecar.
+//! workload has called the service before, or if the service's permissions allow the sidecar ([`ursa_policy::permitted`]).
 //!
 //! Invariant: an existing service is never removed from a running Envoy. Envoy requests each address only once, so the next call to a
 //! removed service would wait forever for its configuration. Source: Envoy, `addSubscription` in
@@ -11,9 +11,10 @@ use std::{
 };
 
 use ursa_model::{Kri, Resource, on_demand::ServiceLoadCause};
+use ursa_policy::permitted::PermissionLookup;
 
 use crate::{
-    called::{MAX_REMEMBERED, WorkloadId},
+    called::WorkloadId,
     changes::ConfigDependencyKey,
     proxy::ProxyId,
     reads::ConfigDependencies,
@@ -115,13 +116,15 @@ impl OnDemandDiscoveryState {
         }
         let remembered = called.into_iter().flat_map(|called| called.services.keys());
         wanted.extend(remembered.map(|kri| (kri.clone(), ServiceLoadCause::Remembered)));
-        if let Some(id) = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name())) {
-            for target in mesh.permitted.of(&id).take(MAX_REMEMBERED) {
-                reads.record_lookup(Some(&target.name));
-                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, ServiceLoadCause::Permitted)));
-            }
-            reads.add(&ConfigDependencyKey::Permitted(id.into()));
-        }
+        let id = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name()));
+        let permitted = mesh
+            .permitted
+            .in_advance(&id.unwrap_or_default(), &mesh.destinations, |lookup| match lookup {
+                PermissionLookup::Callers(key) => reads.add(&ConfigDependencyKey::Permitted(key.into())),
+                PermissionLookup::Name(name) => reads.record_lookup(Some(name)),
+                PermissionLookup::Scope(scope) => reads.add(&ConfigDependencyKey::SmallScope(scope.clone().into())),
+            });
+        wanted.extend(permitted.into_iter().map(|kri| (kri, ServiceLoadCause::Permitted)));
         wanted.extend(self.kept.iter().map(|kri| (kri.clone(), ServiceLoadCause::Kept)));
         for (kri, cause) in wanted {
             if chosen.services.contains_key(&kri) {

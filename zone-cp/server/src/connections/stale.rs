@@ -23,9 +23,11 @@ impl Stale {
     pub(super) fn by(topic: &ConfigDependencyKey, world: u64) -> Self {
         match topic {
             _ if topic.is_of_endpoints() => Self::Endpoints { world },
-            ConfigDependencyKey::Called(_) | ConfigDependencyKey::Pod(_) | ConfigDependencyKey::AnyPod | ConfigDependencyKey::PodRanges => {
-                Self::Destinations
-            }
+            ConfigDependencyKey::Called(_)
+            | ConfigDependencyKey::SmallScope(_)
+            | ConfigDependencyKey::Pod(_)
+            | ConfigDependencyKey::AnyPod
+            | ConfigDependencyKey::PodRanges => Self::Destinations,
             _ => Self::All,
         }
     }

@@ -17,12 +17,12 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{DestinationIndex, MergedRuleCache, ParsedPolicy, ParsedResource, PolicyIndex};
+use ursa_policy::{DestinationIndex, MergedRuleCache, ParsedPolicy, ParsedResource, PolicyIndex, permitted::PermittedTargets};
 use ursa_state::StoreView;
 
 use super::{
-    EndpointChangeLog, GatewaySecrets, MeshPartVersion, MeshPartVersions, PermittedTargets, SecretsByService, ServiceMembership,
-    SnapshotInputs, ZoneEgresses, ZoneRelayIndex, egress_zone, ids_of_other_zone, material,
+    EndpointChangeLog, GatewaySecrets, MeshPartVersion, MeshPartVersions, SecretsByService, ServiceMembership, SnapshotInputs,
+    ZoneEgresses, ZoneRelayIndex, egress_zone, ids_of_other_zone, material,
 };
 use crate::{
     addresses::{DistanceByZone, ResolvedNames, UnreachableIngresses},

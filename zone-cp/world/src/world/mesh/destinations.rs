@@ -6,10 +6,14 @@ use ursa_model::{
     Kind, Kri, Resource, instances,
     kind::mesh_service::{MeshService, UnmeshedEndpoints},
 };
-use ursa_policy::ParsedResource;
+use ursa_policy::{
+    ParsedResource,
+    destinations::ServiceScope,
+    permitted::{PermittedTargets, is_small},
+};
 use ursa_state::StoreView;
 
-use super::{MeshSnapshot, PermittedTargets, Touched, is_touched, same_list};
+use super::{MeshSnapshot, Touched, is_touched, same_list};
 use crate::{
     changes::{ConfigDependencyKey, MeshChanges},
     directory::of_cluster,
@@ -89,18 +93,36 @@ impl MeshSnapshot {
         }
     }
 
-    /// Applies the Mesh's on-demand setting, and indexes the permissions again if they changed since `before`.
+    /// Applies the Mesh's on-demand setting, and records how the permitted services have changed since `before`.
     pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut MeshChanges) {
         let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
         if is_switched {
             changes.topics.insert(ConfigDependencyKey::Everything);
         }
-        let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
-        if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
-            let permitted = PermittedTargets::new(&self.policies);
-            changes.topics.extend(permitted.differences(&self.permitted));
+        if !is_on_demand {
+            return;
+        }
+        let inputs = |mesh: &Self| (mesh.policies.of(Kind::MeshTrafficPermission).as_ptr(), mesh.identities.is_empty());
+        if is_switched || before.map(inputs) != Some(inputs(self)) {
+            let permissions = self.policies.of(Kind::MeshTrafficPermission).iter().map(Arc::as_ref);
+            let permitted = PermittedTargets::new(permissions, !self.identities.is_empty());
+            let keys = permitted.changed_keys(&self.permitted);
+            changes.topics.extend(keys.map(|key| ConfigDependencyKey::Permitted(key.into())));
             self.permitted = Arc::new(permitted);
         }
+        let Some(before) = before else { return };
+        let both = [&before.destinations, &self.destinations];
+        let mut scopes = BTreeSet::new();
+        for topic in &changes.topics {
+            if let ConfigDependencyKey::Destination(name) = topic {
+                let services = both.into_iter().flat_map(|index| index.named(name));
+                scopes.extend(services.flat_map(|service| ServiceScope::all_of(service.resource())));
+            }
+        }
+        scopes.retain(|scope| both.into_iter().any(|index| is_small(index, scope)));
+        changes
+            .topics
+            .extend(scopes.into_iter().map(|scope| ConfigDependencyKey::SmallScope(scope.into())));
     }
 
     fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut MeshChanges) {
