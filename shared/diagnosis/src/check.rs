@@ -28,6 +28,7 @@ use crate::{
 };
 
 pub mod authorities;
+mod first_calls;
 mod identities;
 pub mod limits;
 mod mistaken_labels;
@@ -199,7 +200,7 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ("rewrites", rewrites::findings(evidence)),
         ("rollouts", rollouts(evidence)),
         ("drains", drains(evidence)),
-        ("destinations", destinations(evidence)),
+        ("destinations", [destinations(evidence), first_calls::findings(evidence)].concat()),
     ];
     let all = all.into_iter().chain(hazards::checks(evidence));
     let all = all.chain(of_events::checks(evidence)).chain(up_to_date::checks(evidence));
@@ -263,15 +264,25 @@ pub fn zones(zones: &[NamedHealth]) -> Vec<CheckFinding> {
 
 /// Checks the local zone's ingress. Applies only at a zone control plane.
 fn own_ingress(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
-    let problem = evidence.here.as_ref().and_then(|here| health::ingress_problem(evidence, here));
-    Vec::from_iter(problem.map(|problem| {
+    let Some(here) = &evidence.here else { return Vec::new() };
+    let finding = |problem: String| {
+        let is_ingress = |proxy: &Arc<Resource>| proxy.label(ursa_model::labels::LISTENER_ZONE_INGRESS).is_some();
+        // A zone does not see the calls from other zones, so it cannot tell a dead ingress from one that has lost its control plane.
+        if evidence.list(Kind::Dataplane).iter().any(is_ingress) && !evidence.has_no_tunnel(here) {
+            let message = format!("Calls from other zones may fail: {problem}");
+            return CheckFinding::new(
+                CheckStatus::Warning,
+                message,
+                "`ursactl check` at the global control plane says whether they do",
+            );
+        }
         CheckFinding::new(
             CheckStatus::Failed,
             format!("Other zones cannot call this zone: {problem}"),
             INGRESS_ADVICE,
         )
-        .code(FindingCode::IngressDown)
-    }))
+    };
+    Vec::from_iter(health::ingress_problem(evidence, here).map(|problem| finding(problem).code(FindingCode::IngressDown)))
 }
 
 fn lost(evidence: &IncidentEvidence) -> Vec<CheckFinding> {

@@ -5,7 +5,11 @@ use ursa_state::{
     ResourceCatalog,
     events::{EventDetails, StoredEvent},
 };
-use ursa_traffic::{CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow, picture::MissingZone, verdict::Assessment};
+use ursa_traffic::{
+    CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow,
+    picture::MissingZone,
+    verdict::{Assessment, HealthEvidence},
+};
 
 /// The input of the diagnosis.
 #[derive(Clone, Debug)]
@@ -125,9 +129,9 @@ impl IncidentEvidence {
         }
     }
 
-    /// Judges the last minute's calls from other zones that went to `zone`.
+    /// Judges whether the last minute's calls from other zones have reached `zone`. Any response proves that, whatever its status.
     pub fn calls_into(&self, zone: &str) -> Assessment {
-        let mut sum = CallCounts::default();
+        let (mut sum, mut answered) = (CallCounts::default(), 0_u64);
         let flows = self.calls.iter().flat_map(|window| &window.flows);
         for flow in flows.filter(|flow| flow.edge.from.zone != zone) {
             match flow.counts.zones.get(zone) {
@@ -137,10 +141,14 @@ impl IncidentEvidence {
                     ..CallCounts::default()
                 }),
                 None if flow.counts.zones.is_empty() && flow.edge.to.zone == zone => sum.add_calls(&flow.counts),
-                None => {}
+                None => continue,
             }
+            answered = answered.saturating_add(flow.counts.answered_in(zone));
         }
-        Assessment::of_calls(&sum)
+        match answered {
+            0 => Assessment::of_calls(&sum),
+            _ => Assessment::of(HealthEvidence::Calls(answered)),
+        }
     }
 
     /// Judges the last minute's calls to all ports of a service.

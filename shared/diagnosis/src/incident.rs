@@ -240,6 +240,9 @@ fn ingress_problem(
     if zone.is_empty() || alarm.what == AlarmKind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
         return None;
     }
+    if incident.is_mostly(Reason::is_answer) {
+        return None;
+    }
     let is_up = service.is_some_and(|service| service.health.state == HealthState::Online)
         && alarm.cause.is_none()
         && alarm.counts.tls_failures == 0
@@ -308,7 +311,9 @@ fn explain_alone(
         return;
     }
     let is_down = |service: &&ServiceHealth| service.proxies.is_some_and(|proxies| proxies.ready == 0);
-    if service.filter(is_down).is_some() {
+    // An application that answers runs, even if its proxy has lost the control plane. A proxy answers with 503 or UNAVAILABLE in its place.
+    let is_of_application = |reason: Reason| reason.is_answer() && !matches!(reason, Reason::Status(503) | Reason::GrpcStatus(14));
+    if service.filter(is_down).is_some() && incident.alarm.what == AlarmKind::Failed && !incident.is_mostly(is_of_application) {
         incident.explain(
             IncidentCauseKind::Application,
             "no proxy of the service is connected and ready",

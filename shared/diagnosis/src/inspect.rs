@@ -38,7 +38,7 @@ pub struct InspectedMesh {
     by_kri: BTreeMap<Kri, Arc<Resource>>,
 }
 
-fn parsed<T: ResourceSpec>(catalog: &ResourceCatalog, kind: Kind, mesh: &str) -> Vec<Arc<ParsedResource<T>>> {
+pub(crate) fn parsed<T: ResourceSpec>(catalog: &ResourceCatalog, kind: Kind, mesh: &str) -> Vec<Arc<ParsedResource<T>>> {
     let all = catalog.list_in(kind, mesh).into_iter();
     all.filter_map(|r| ParsedResource::parse(r).ok()).map(Arc::new).collect()
 }

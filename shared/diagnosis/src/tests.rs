@@ -340,7 +340,9 @@ fn proxies_get_a_short_time_to_reconnect_to_a_restarted_zone() {
             let mut evidence = IncidentEvidence::new(mesh.catalog(), here, None, at(now));
             let before = failures(&evidence).len();
             crate::health::note_restarts(&mut evidence, &events);
-            assert_eq!(before - failures(&evidence).len(), if fails { 0 } else { 2 }, "{case} at {here:?}");
+            // Only a global control plane also fails the zone for its ingress.
+            let excused = if fails { 0 } else { 1 + usize::from(here.is_none()) };
+            assert_eq!(before - failures(&evidence).len(), excused, "{case} at {here:?}");
             let checks = check::of(&evidence).checks;
             assert_eq!(
                 checks.iter().any(|one| one.finding.message.contains("reconnecting")),

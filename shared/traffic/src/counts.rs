@@ -283,6 +283,20 @@ impl CallCounts {
         self.failures().min(self.calls())
     }
 
+    /// Returns the number of calls that got a response from `zone`, with any status. Each proves that the way there works. If the calls do
+    /// not name their zones, all count. TCP connections count only if they have received data, which must come from one zone.
+    pub fn answered_in(&self, zone: &str) -> u64 {
+        let succeeded = self.calls().saturating_sub(self.failed());
+        match self.zones.get(zone) {
+            None if !self.zones.is_empty() => 0,
+            _ if self.requests == 0 && (self.received_bytes == 0 || self.zones.len() > 1) => 0,
+            // A failed attempt may or may not have had a response.
+            Some(tries) if self.zones.len() > 1 => tries.calls.saturating_sub(tries.failed),
+            _ if self.requests == 0 => succeeded.max(1),
+            _ => succeeded.saturating_add(self.calls_with(|reason| reason.is_answer() && !reason.is_refusal())),
+        }
+    }
+
     /// Like [`CallCounts::failed`], but includes failures of TCP connections that were opened in an earlier period. The result can therefore
     /// exceed [`CallCounts::calls`].
     pub(crate) fn failures(&self) -> u64 {

@@ -84,6 +84,11 @@ impl Reason {
         matches!(self, Self::NoEndpoint | Self::Unreachable | Self::Overflow | Self::NoRoute)
     }
 
+    /// Whether a response came from the service's side: from its application or from its proxy.
+    pub fn is_answer(self) -> bool {
+        matches!(self, Self::Status(_) | Self::GrpcStatus(_) | Self::BrokeOff)
+    }
+
     /// Describes what happened to calls, as the end of a sentence that begins with "120 calls".
     pub fn describe(self) -> String {
         match self {

@@ -57,7 +57,7 @@ impl HealthReport {
         let is_milder = |one: &NamedCheckResult| {
             matches!(
                 FindingCode::find(one.code()),
-                Some(FindingCode::InstanceOffline | FindingCode::ProxiesCutOff)
+                Some(FindingCode::InstanceOffline | FindingCode::ProxiesOffline | FindingCode::ProxiesCutOff)
             )
         };
         if self.checks.iter().any(is_milder) {

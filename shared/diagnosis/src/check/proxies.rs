@@ -76,7 +76,10 @@ impl WorkloadHealthIndex {
     pub fn cut_off_zones(&self) -> impl Iterator<Item = CheckFinding> {
         self.cut_off.iter().map(|(zone, calls)| {
             let (verdict, effect) = match calls {
-                Assessment::Good { .. } => (CheckStatus::Warning, format!("Calls still work: {calls} in the last minute")),
+                Assessment::Good { .. } => (
+                    CheckStatus::Warning,
+                    "Calls still work: other zones got answers in the last minute".to_owned(),
+                ),
                 Assessment::Bad { .. } => (CheckStatus::Failed, format!("In the last minute, {calls}")),
                 Assessment::Unknown { .. } => (CheckStatus::Failed, "It is not known whether calls work".to_owned()),
             };

@@ -16,6 +16,7 @@ use ursa_traffic::{
 use super::*;
 use crate::why::tests::{FRONTEND, Mesh, NOW, labels, permission};
 
+mod ingress;
 mod intended;
 
 const SECONDS: u64 = NOW.0 / 1000;

@@ -99,6 +99,9 @@ pub(super) fn outbound(state: &MeshDiagnosisState<'_>, caller: &Arc<ParsedResour
     }
 }
 
+/// The advice for a disconnected ingress or egress, which may still pass calls on.
+const START_IF_STOPPED: &str = "Start it again if it has stopped. If it runs, repair its way to the zone's control plane";
+
 /// Checks the ingress of the called zone, and the egress for a server outside the mesh. Returns `None` if the call needs neither.
 pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<CallFinding> {
     let (state, caller, zone) = (call.state, call.caller, &target.zone);
@@ -126,7 +129,7 @@ pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<CallFindin
         false => CallFinding::disconnected(
             CallStep::Gateway,
             format!("No egress of zone {zone} is connected: {names}"),
-            "Start it again",
+            START_IF_STOPPED,
             state,
             &target.proxies,
         ),
@@ -172,7 +175,7 @@ fn ingress(call: &Call<'_>, zone: &str) -> CallFinding {
         return CallFinding::disconnected(
             CallStep::Gateway,
             format!("No ingress of zone {zone} is connected: {names}"),
-            "Start it again",
+            START_IF_STOPPED,
             state,
             &ingresses,
         );
