@@ -243,7 +243,7 @@ fn for_proxies(client: &mut BlockingClient, revision: &str, scope: &str, deadlin
     let advice = match answer.assessment() {
         Assessment::Unknown { .. } if until == Until::All => {
             let message = "the change is stored, but some proxies may still run without it: connect or stop them. If a lost one is gone for good, \
-                run `ursactl proxies --forget NAME`. Disable a zone that is gone";
+                run `ursactl proxies --forget NAME`, or delete its Dataplane in its zone. Disable a zone that is gone";
             return Err(Error::new(FailureExitCode::Late, message));
         }
         Assessment::Good { .. } | Assessment::Unknown { .. } => return Ok(true),

@@ -2,15 +2,13 @@
 //! service's connected instances. If the service has none, they keep calling the disconnected ones.
 //!
 //! Invariant: a proxy is labelled only if this process saw it disconnect while most others stayed. So a control plane that restarts or is
-//! cut off labels nobody. Tests: `tests/it/leases.rs`.
+//! cut off labels nobody before a lease has expired. Tests: `tests/it/leases.rs`.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::dataplane::Dataplane,
-    labels,
     proxy_faults::{self, DISCONNECTED},
 };
 use ursa_state::{StoreView, WriteOp};
@@ -78,7 +76,11 @@ impl Absences {
             }
         }
         self.due.retain(|proxy, due| {
-            ops.extend(stored(proxy).filter(|_| *due <= now).and_then(|dataplane| disconnected(dataplane)));
+            ops.extend(
+                stored(proxy)
+                    .filter(|_| *due <= now)
+                    .and_then(|dataplane| leases::disconnected(dataplane)),
+            );
             *due > now
         });
         ops
@@ -99,16 +101,5 @@ fn without(dataplane: &Resource, is_outdated: impl Fn(&str) -> bool) -> Option<W
     dataplane.labels.keys().find(|key| is_outdated(key))?;
     let mut labels = dataplane.labels.clone();
     labels.retain(|key, _| !is_outdated(key));
-    phase::relabel(dataplane, labels)
-}
-
-/// Returns the op that labels a proxy, if it is an instance of a service on a machine. The readiness of a Pod comes from Kubernetes.
-fn disconnected(dataplane: &Resource) -> Option<WriteOp> {
-    let is_called = dataplane.spec::<Dataplane>().is_ok_and(|spec| !spec.networking.inbound.is_empty());
-    if !is_called || ProxyPhase::of(dataplane) != ProxyPhase::Serving || dataplane.label(labels::ENV) == Some(labels::KUBERNETES) {
-        return None;
-    }
-    let mut labels = dataplane.labels.clone();
-    labels.insert(DISCONNECTED.0.into(), DISCONNECTED.1.into());
     phase::relabel(dataplane, labels)
 }

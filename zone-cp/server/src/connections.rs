@@ -36,6 +36,7 @@ use ursa_zone_xds::snapshot::{ProxySnapshot, SidecarSettings};
 
 mod admin_access;
 pub mod admin_listener;
+mod call_results;
 mod calls;
 mod contests;
 mod interests;
@@ -46,6 +47,7 @@ pub(crate) mod running;
 mod stale;
 
 use admin_listener::AdminListener;
+pub(crate) use call_results::CallResult;
 use contests::Contests;
 pub use contests::{MAX_SWAPS, ProxyNameConflict, SWAP_WINDOW};
 use interests::{Interests, Streams};
@@ -72,6 +74,8 @@ struct StreamState {
     /// Whether the proxy has announced that it will shut down without being drained. A proxy is not drained if no other proxy can take over
     /// its traffic.
     stops: AtomicBool,
+    /// Whether the stream ended because its token was revoked.
+    revoked: AtomicBool,
     /// Notified when a new `ZoneSnapshot` affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
@@ -132,6 +136,11 @@ impl ProxyConnection {
         self.state.stops.load(Ordering::Acquire)
     }
 
+    /// Whether the stream ended because its token was revoked.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.state.revoked.load(Ordering::Acquire)
+    }
+
     /// Returns the proxy's newest configuration, once there is one.
     pub fn served(&self) -> Option<Arc<ProxySnapshot>> {
         self.state.served.lock().clone()
@@ -172,6 +181,7 @@ struct Inner {
     contests: Mutex<Contests>,
     /// The services that each workload has called, until the reconciler stores these records.
     calls: Mutex<BTreeMap<WorkloadId, CalledDestinations>>,
+    call_results: Mutex<call_results::CallResults>,
     /// Notified when a proxy becomes ready for traffic, and when `calls` has new entries.
     hint: Notify,
     refusals: LogThrottle,
@@ -372,6 +382,11 @@ impl StreamRegistration {
     /// Whether the proxy announced that it stops gracefully without a drain.
     pub fn has_announced_stop(&self) -> bool {
         self.state.stops.load(Ordering::Acquire)
+    }
+
+    /// Records that the stream ends because its token was revoked.
+    pub fn mark_revoked(&self) {
+        self.state.revoked.store(true, Ordering::Release);
     }
 
     pub fn stream(&self) -> u64 {

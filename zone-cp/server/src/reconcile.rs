@@ -85,7 +85,7 @@ impl ZoneReconciler {
     pub fn run(mut self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut issuer = CertificateIssuer::default();
-            let mut leases = Leases::new(self.events.clone());
+            let mut leases = Leases::new(self.events.clone(), self.connections.clone());
             let mut absences = Absences::default();
             let mut aging = CertExpiryWarnings::default();
             let mut pending = Pending::default();
@@ -154,7 +154,7 @@ impl ZoneReconciler {
                 self.observed.apply(Timestamp::now(), pending.observations(&world, &now_connected));
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
                 ops.extend(signing.run_pass(&world, &view, OffsetDateTime::now_utc()));
-                ops.extend(leases.expired(&view, &now_connected, &touched));
+                ops.extend(leases.expired(&world, &view, &now_connected, &touched));
                 let mut labelled = absences.ops(&view, &now_connected, &touched);
                 // A second write of the same Dataplane would be refused. The first one causes another pass.
                 labelled.retain(|op| ops.iter().all(|other| other.key() != op.key()));

@@ -26,6 +26,8 @@ use ursa_zone_world::{
     world::ZoneSnapshot,
 };
 
+mod last_instances;
+
 const STEP: Duration = Duration::from_secs(1);
 
 struct Plane {

@@ -17,7 +17,7 @@ use ursa_model::{
     },
     labels,
     name::is_dns1035_label,
-    proxy_faults::InboundPortFault,
+    proxy_faults::{InboundPortFault, is_disconnected},
     service_labels,
 };
 use ursa_policy::ParsedResource;
@@ -191,7 +191,7 @@ fn service(
 
     let (identities, all_have_identity) = identities(world, mesh, dataplanes);
     let spec = MeshService {
-        state: state(matched.iter().copied()),
+        state: state(mesh, stored.map(Arc::as_ref), matched.iter().copied()),
         selector: ServiceSelector {
             dataplane_ref: None,
             dataplane_labels: Some(LabelSelector {
@@ -290,10 +290,20 @@ fn identities(world: &ZoneSnapshot, mesh: &MeshSnapshot, dataplanes: &[&Arc<Pars
     )
 }
 
-fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<ParsedResource<Dataplane>>>) -> ServiceState {
+/// Returns whether a service has a ready instance. A disconnected one may be dead, so it does not count for a member of a multi-zone
+/// service. Callers then prefer the other zones, and keep this one as their last choice.
+fn state<'a>(
+    mesh: &MeshSnapshot,
+    stored: Option<&ParsedResource<MeshService>>,
+    dataplanes: impl Iterator<Item = &'a Arc<ParsedResource<Dataplane>>>,
+) -> ServiceState {
     let is_ready =
         |d: &Arc<ParsedResource<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready() || i.is_ignored());
-    match dataplanes.any(is_ready) {
+    let spans_zones = || stored.is_some_and(|stored| mesh.multi_zone_services_of(&stored.resource).next().is_some());
+    match dataplanes
+        .filter(|d| is_ready(d))
+        .any(|d| !is_disconnected(&d.resource) || !spans_zones())
+    {
         true => ServiceState::Available,
         false => ServiceState::Unavailable,
     }
@@ -341,7 +351,7 @@ fn completed(world: &ZoneSnapshot, mesh: &MeshSnapshot, stored: &ParsedResource<
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
     let is_called = |dataplane: &&Arc<ParsedResource<Dataplane>>| !service_labels::withholds(&stored.resource, &dataplane.resource);
-    spec.state = state(dataplanes.iter().copied().filter(is_called));
+    spec.state = state(mesh, Some(stored), dataplanes.iter().copied().filter(is_called));
     // If the service has no proxies, keep its identities and TLS status. Its next proxies will most likely have the same ones.
     if dataplanes.is_empty() {
         (next.dataplane_proxies.healthy, next.dataplane_proxies.total) = (Some(0), Some(0));

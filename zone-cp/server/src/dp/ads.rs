@@ -172,7 +172,10 @@ impl AdsServer {
         let result = match first {
             Ok(first) => tokio::select! {
                 result = stream.run(first, &mut requests, &cancel).instrument(span) => result,
-                denied = tokens.revoked(&proxy, token, accepted, revocations) => Err(Status::unauthenticated(denied.to_string())),
+                denied = tokens.revoked(&proxy, token, accepted, revocations) => {
+                    registration.mark_revoked();
+                    Err(Status::unauthenticated(denied.to_string()))
+                }
             },
             Err(status) => Err(status),
         };

@@ -54,7 +54,12 @@ impl TrafficReportHandler {
         let connection = self.connections.now().get(proxy)?.clone();
         let world = self.worlds.borrow().clone();
         let proxies = self.traffic.take(&world, proxy, dataplane, &connection, report)?;
-        if let Some(chosen) = &connection.served()?.chosen {
+        let served = connection.served()?;
+        for cluster in report.clusters.iter().filter(|cluster| served.calls(&cluster.name)) {
+            self.connections
+                .note_call_result(world.zone.as_str(), &cluster.name, &cluster.counts);
+        }
+        if let Some(chosen) = &served.chosen {
             self.connections.note_report(&world, dataplane, chosen, report);
         }
         Some(

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
     Kind, Kri, Resource, instances,
-    kind::mesh_service::{MeshService, UnmeshedEndpoints},
+    kind::{
+        mesh_multi_zone_service::MeshMultiZoneService,
+        mesh_service::{MeshService, UnmeshedEndpoints},
+    },
 };
 use ursa_policy::{
     ParsedResource,
@@ -49,6 +52,17 @@ fn differs_at_most_in_state(a: &ParsedResource<MeshService>, b: &ParsedResource<
 }
 
 impl MeshSnapshot {
+    /// Returns the MeshMultiZoneServices that select a MeshService.
+    pub fn multi_zone_services_of<'a>(
+        &'a self,
+        service: &'a Resource,
+    ) -> impl Iterator<Item = &'a Arc<ParsedResource<MeshMultiZoneService>>> {
+        self.multi_zone_services.iter().filter(|multi| {
+            let wanted = &multi.spec.selector.mesh_service.match_labels;
+            !wanted.is_empty() && service.matches_labels(wanted)
+        })
+    }
+
     /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
     /// destinations whose hostnames changed as a result.
     fn update_directory(
