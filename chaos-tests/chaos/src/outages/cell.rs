@@ -62,7 +62,9 @@ impl OutageMatrixCell {
             match (is_denied(call), observation.outcome.is_answer()) {
                 (false, true) | (true, false) => {}
                 (false, false) if at < grace => cell.excused.push(at),
-                _ => cell.faults.push(format!("at {at:.1?}, {call}: {}", observation.description)),
+                _ => cell
+                    .faults
+                    .push(format!("at {:.1} s, {call}: {}", at.as_secs_f64(), observation.description)),
             }
         }
         if cell.calls < calls.len() {
