@@ -94,7 +94,7 @@ pub enum CtlCommand {
     /// Give the Pods of namespaces their sidecars; all callers pass until `lock`
     Add(add::AddNamespacesArgs),
     /// Let only the callers that were seen or allowed call a namespace
-    Lock(lock::LockArgs),
+    Lock(lock::LockNamespaceArgs),
     /// Let a caller call a service, and wait until that is in effect
     Allow(allow::AllowArgs),
     /// Forbid a caller to call a service, or all services, whatever else allows it, and wait until that is in effect everywhere
@@ -214,7 +214,7 @@ impl CtlCommand {
             | Self::Edit(edit::EditArgs { place, .. })
             | Self::Delete(delete::DeleteArgs { place, .. })
             | Self::Add(add::AddNamespacesArgs { place, .. })
-            | Self::Lock(lock::LockArgs { place, .. })
+            | Self::Lock(lock::LockNamespaceArgs { place, .. })
             | Self::Allow(allow::AllowArgs {
                 flags: AllowDenyFlags { place, .. },
                 ..

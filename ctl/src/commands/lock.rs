@@ -46,7 +46,7 @@ const MAX_WAITS: usize = 3;
 const HOUR: u64 = 3600;
 
 #[derive(Args, Clone, Debug)]
-pub struct LockArgs {
+pub struct LockNamespaceArgs {
     /// The namespace, in all zones or in one
     #[arg(value_name = "[ZONE/]NAMESPACE")]
     namespace: String,
@@ -130,7 +130,7 @@ fn missing_seconds(needed: u64, window: u64, age: u64, known: u64) -> u64 {
     needed.saturating_sub(age).max(needed.min(window).saturating_sub(known))
 }
 
-impl LockArgs {
+impl LockNamespaceArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.place.access.resolve()?;
         let (mut client, mesh) = self.place.open_with(&context)?;

@@ -63,7 +63,7 @@ use crate::{
     signing::{signers, vault::VaultClient},
     standby,
     to_store::{ChangesetProposer, ToStore},
-    traffic::{CallersRecord, OtlpExporter, TrafficCollector, TrafficSettings},
+    traffic::{CallStatisticsConfig, CallersRecord, OtlpExporter, TrafficCollector},
 };
 
 /// Keepalive interval of the connection to the global control plane. Kuma's global control plane closes a connection that sends PINGs more
@@ -309,7 +309,7 @@ fn watch_tokens(host: &ControlPlaneProcess, config: &Config, registrar: &Datapla
 fn count_traffic(
     host: &ControlPlaneProcess,
     zone: &ZoneName,
-    settings: &TrafficSettings,
+    settings: &CallStatisticsConfig,
     worlds: watch::Receiver<Arc<ZoneSnapshot>>,
     store: Arc<dyn ChangesetProposer>,
 ) -> Result<TrafficCollector> {

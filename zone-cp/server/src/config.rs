@@ -42,7 +42,7 @@ pub struct Config {
     /// How much history is kept. A zone's default is 10,000 revisions and 7 days.
     pub history: HistoryConfig,
     pub events: EventsConfig,
-    pub traffic: traffic::TrafficSettings,
+    pub traffic: traffic::CallStatisticsConfig,
     /// Vault settings, for MeshIdentities with the extension `vault`.
     pub vault: vault::VaultSettings,
     pub store: StoreLimits,
@@ -129,7 +129,7 @@ impl Default for Config {
                 max_age: Duration::from_secs(7 * 24 * 3600),
             },
             events: EventsConfig::default(),
-            traffic: traffic::TrafficSettings::default(),
+            traffic: traffic::CallStatisticsConfig::default(),
             vault: vault::VaultSettings::default(),
             store: StoreLimits::default(),
             api: ListenConfig::everywhere(5682),

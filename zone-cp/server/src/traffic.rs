@@ -58,7 +58,7 @@ mod settings;
 pub(crate) use callers::{CallersRecord, StoredCallers};
 pub(crate) use instances::served_ports;
 pub use otlp::OtlpExporter;
-pub use settings::TrafficSettings;
+pub use settings::CallStatisticsConfig;
 
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
@@ -172,7 +172,7 @@ fn unreachable_zones(world: &ZoneSnapshot) -> Vec<(String, String)> {
 
 impl TrafficCollector {
     /// Creates the collector. `local` stores the history; without it, only the last hour is kept.
-    pub fn new(zone: ZoneName, settings: &TrafficSettings, local: Option<LocalDb>) -> Self {
+    pub fn new(zone: ZoneName, settings: &CallStatisticsConfig, local: Option<LocalDb>) -> Self {
         let ledger: Arc<Mutex<TrafficCounters>> = Arc::default();
         Self {
             zone,

@@ -27,7 +27,7 @@ pub use client::{ControlPlaneClient, Error, RetrySchedule, RetryableFailure};
 pub(crate) use faults::{ApplicationWatcher, Faults};
 pub(crate) use names::METRICS;
 pub use names::{DnsRecord, DnsTable, DnsTableWatcher};
-pub use request::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResources, ProxyVersion, SidecarBuild, SpireResources};
+pub use request::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResourceLimits, ProxyVersion, SidecarBuild, SpireResources};
 pub use traffic::TrafficReporter;
 pub use transparent::{DNS_PORT, IpFamilyMode, RedirectPorts, RedirectedFlow, TransparentProxy, VirtualNetworks};
 pub use withdraw::{WithdrawOutcome, WithdrawRequest};

@@ -56,7 +56,7 @@ pub struct BootstrapRequest {
     /// The features that this program supports, by Kuma's names.
     pub features: Vec<String>,
     /// Resource limits of the proxy.
-    pub resources: ProxyResources,
+    pub resources: ProxyResourceLimits,
     /// Folder of all unix sockets.
     pub workdir: String,
     /// Certificate of the metrics listener.
@@ -112,7 +112,7 @@ pub struct EnvoyBuild {
 /// Resource limits of the proxy.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ProxyResources {
+pub struct ProxyResourceLimits {
     /// Memory limit in bytes, or 0 for no limit.
     pub max_heap_size_bytes: u64,
     /// Envoy's limit of open files, or 0 for no limit. An extension of Ursa.
@@ -199,7 +199,7 @@ mod tests {
             app_probe_proxy_enabled: true,
             operating_system: "linux".into(),
             features: vec!["feature-reuse-port".into()],
-            resources: ProxyResources {
+            resources: ProxyResourceLimits {
                 max_heap_size_bytes: 7,
                 max_open_files: 9,
             },

@@ -3,7 +3,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::VERSION;
-use crate::control_plane::{BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResources, ProxyVersion, SidecarBuild, TransparentProxy};
+use crate::control_plane::{
+    BootstrapRequest, EnvoyBuild, MetricsResources, ProxyResourceLimits, ProxyVersion, SidecarBuild, TransparentProxy,
+};
 use crate::{host, token};
 
 /// Feature flag: inbounds refuse ports that the Dataplane does not list. It affects only Envoy's configuration.
@@ -155,7 +157,7 @@ impl ProxySpec {
             dns_port: self.dns_port.unwrap_or_default().into(),
             operating_system: std::env::consts::OS.to_owned(),
             features: self.features(),
-            resources: ProxyResources {
+            resources: ProxyResourceLimits {
                 max_heap_size_bytes,
                 max_open_files: host::open_file_limit(),
             },

@@ -51,13 +51,13 @@ const ASKER: u64 = 1;
 const PROXY: u64 = 2;
 
 /// The in-memory CA for mutual TLS between this process and the admin listeners.
-pub struct AdminListenerCa {
+pub struct EnvoyAdminCa {
     ca: ClusterCa,
     ca_pem: String,
     tls: Arc<ClientConfig>,
 }
 
-impl AdminListenerCa {
+impl EnvoyAdminCa {
     /// Generates the CA and this process' certificate.
     ///
     /// # Errors
@@ -109,7 +109,7 @@ impl AdminListener {
     ///
     /// # Errors
     /// The listener's certificate cannot be issued.
-    pub fn new(authority: &AdminListenerCa, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
+    pub fn new(authority: &EnvoyAdminCa, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
         let certificate = authority
             .ca
             .issue(PROXY, &[at.ip().to_string()], CA_LIFETIME, now)

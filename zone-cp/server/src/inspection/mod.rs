@@ -28,7 +28,7 @@ use ursa_zone_xds::ProxyConfigGenerator;
 use crate::{
     connections::{
         ProxyConnection, ProxyRegistry,
-        admin_listener::{self, AdminListener, AdminListenerCa},
+        admin_listener::{self, AdminListener, EnvoyAdminCa},
     },
     dp::questions::AdminRequestBroker,
     traffic::TrafficCollector,
@@ -59,7 +59,7 @@ pub struct ProxyInspector {
     waiters: Arc<Semaphore>,
     /// The CA for the listeners that expose Envoy's admin interface. It is created at the first admin request to a proxy that runs an
     /// unmodified `kuma-dp`.
-    authority: Arc<Mutex<Option<AdminListenerCa>>>,
+    authority: Arc<Mutex<Option<EnvoyAdminCa>>>,
     /// Set if the zone runs in Kubernetes.
     restarts: Option<WorkloadRestarter>,
 }
@@ -212,7 +212,7 @@ impl ProxyInspector {
             let now = OffsetDateTime::now_utc();
             let authority = match &mut *authority {
                 Some(authority) => authority,
-                none => none.insert(AdminListenerCa::new(now)?),
+                none => none.insert(EnvoyAdminCa::new(now)?),
             };
             AdminListener::new(authority, at, now)
         });

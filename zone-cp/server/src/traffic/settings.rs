@@ -15,7 +15,7 @@ const METRICS_PATH: &str = "/v1/metrics";
 /// Settings for the call counts that the zone's proxies report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct TrafficSettings {
+pub struct CallStatisticsConfig {
     /// Whether proxies report their calls.
     pub enabled: bool,
     /// Maximum size of the call history on disk, in bytes. Above this size, the oldest per-minute or per-hour records are deleted,
@@ -44,7 +44,7 @@ pub struct OtlpSettings {
     pub http_names: bool,
 }
 
-impl Default for TrafficSettings {
+impl Default for CallStatisticsConfig {
     fn default() -> Self {
         Self {
             enabled: true,
@@ -67,7 +67,7 @@ impl Default for OtlpSettings {
     }
 }
 
-impl TrafficSettings {
+impl CallStatisticsConfig {
     pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.max_bytes == 0 || self.max_bytes >= MIN_BYTES, || {
             format!("traffic.max_bytes must be {MIN_BYTES} or more, or 0 to keep no history on disk")

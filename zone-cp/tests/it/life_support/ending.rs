@@ -15,7 +15,7 @@ use crate::common::MemoryStore;
 
 /// The state that the zone and its proxies share for the assertions at the end of a test.
 #[derive(Default)]
-pub struct ZoneTeardown {
+pub struct ZoneAtRestAssertions {
     pub ending: TeardownAssertions,
     /// The control plane, while it runs.
     pub(super) plane: Mutex<Option<RunningPlane>>,
@@ -24,7 +24,7 @@ pub struct ZoneTeardown {
 #[derive(Clone)]
 pub(super) struct RunningPlane(pub(super) ProxyInspector, pub(super) MemoryStore);
 
-impl ZoneTeardown {
+impl ZoneAtRestAssertions {
     /// Makes the assertions, with the Envoy in `work_dir` if there is one. Then it calls `clean_up`, and tells it whether the test has failed.
     pub(super) fn assert_before(&self, work_dir: Option<&Path>, clean_up: impl FnOnce(bool)) {
         let (plane, sockets) = (self.plane.lock().clone(), Vec::from_iter(work_dir.map(at_rest::admin_socket)));

@@ -63,7 +63,7 @@ mod ending;
 pub mod http;
 mod traffic;
 
-use ending::{RunningPlane, ZoneTeardown};
+use ending::{RunningPlane, ZoneAtRestAssertions};
 use http::{PlainHttpConnection, PlainHttpResponse};
 pub use traffic::{TrafficGenerator, TrafficOutcome};
 use ursa_test_kit::{network, patience, wait};
@@ -85,7 +85,7 @@ pub struct RestartableZone {
     /// The mock global control plane that counts the zone's rate limits.
     quotas: Option<Arc<dyn QuotaGrantor>>,
     pub plane: Option<RunningControlPlane>,
-    pub end: Arc<ZoneTeardown>,
+    pub end: Arc<ZoneAtRestAssertions>,
 }
 
 /// A running control plane.
@@ -502,7 +502,7 @@ pub struct RunningSidecar {
     switch: KillSwitch,
     tasks: TaskGroup,
     dir: Option<TempDir>,
-    end: Arc<ZoneTeardown>,
+    end: Arc<ZoneAtRestAssertions>,
 }
 
 impl RunningSidecar {
@@ -547,7 +547,7 @@ pub struct KumaProxy {
     child: std::process::Child,
     pub admin: EnvoyAdminClient,
     dir: TempDir,
-    end: Arc<ZoneTeardown>,
+    end: Arc<ZoneAtRestAssertions>,
 }
 
 impl Drop for KumaProxy {
