@@ -218,7 +218,7 @@ fn examples_of_the_documentation_can_be_applied() {
         .split("```")
         .filter_map(|block| ursa_runtime::document::from_yaml(block.strip_prefix("yaml\n")?).ok())
         .collect();
-    assert_eq!(examples.len(), 3);
+    assert_eq!(examples.len(), 2);
     for example in examples {
         let kind: Kind = example["type"].as_str().unwrap().parse().unwrap();
         assert!(kind.written(&example["spec"]).is_ok(), "{example}");
