@@ -259,7 +259,7 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
     let all = json!({"type": "Mesh", "name": "default", "labels": {"ursa.io/destinations": "all"}});
     mesh.global().put(all).await.unwrap();
     first.expect_services(&mesh, &[]).await;
-    let has_all = async || first.number(&mesh, "total_listeners_active").await >= 2 + 3 * 4;
+    let has_all = async || first.number(&mesh, "total_listeners_active").await == 2 + 3 * 4 + 20;
     wait::until("the label gives web-1 all services", has_all).await;
     // Check that no listener or filter chain is draining. A successful call alone would not prove that they are unchanged, because Envoy
     // keeps their old connections open until the drain time ends.

@@ -262,7 +262,7 @@ impl CallExplanation {
                 step.step,
                 if names_path { CheckStatus::Unknown } else { CheckStatus::Warning },
                 format!("{}. Calls still work: {newest_calls} just now", step.message),
-                "Check the network to the zone's control plane. Do not restart a proxy: it cannot start without the control plane",
+                "Check the network to the zone's control plane. Do not restart a proxy: it then needs its stored configuration",
             );
         }
     }
