@@ -123,9 +123,8 @@ impl ClusterCounters {
         } else if self.outcomes.is_empty() {
             // No connection has closed with an outcome yet, so `counts` has one call per connect attempt. Remember the open connections in
             // `counted_ahead`, so that they are not counted again when they close. Add the failed connect attempts, because these may be
-            // earlier attempts of the connections that are open now.
-            let failed_tries = if self.unclosed() > 0 { counts.connect_failures } else { 0 };
-            self.counted_ahead = self.unclosed().saturating_add(failed_tries);
+            // earlier attempts of a connection that is open now, or that waits for its next attempt.
+            self.counted_ahead = self.unclosed().saturating_add(counts.connect_failures);
         } else {
             // Count each connection exactly once: the first time that a poll sees it open, or when it closes if no poll saw it open.
             self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
@@ -421,10 +420,12 @@ cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
             parse(&(counters.concat() + outcome)).remove("kri_a").unwrap()
         };
         let given_up = "ursa_calls.tcp.call.UF,URX tcp_initializion_failure:0 kri_a kri_a.answer.silent: 20";
-        let (mut first, mut later) = (reading(8, 6, ""), reading(100, 100, given_up));
-        let mut sum = first.since(&ClusterCounters::default(), "kri_a");
-        sum.add(&later.since(&first, "kri_a"));
-        assert_eq!((sum.calls(), sum.failed()), (20, 20));
+        // The first reading falls into an attempt, or between two attempts.
+        for mut first in [reading(8, 6, ""), reading(4, 4, "")] {
+            let mut sum = first.since(&ClusterCounters::default(), "kri_a");
+            sum.add(&reading(100, 100, given_up).since(&first, "kri_a"));
+            assert_eq!((sum.calls(), sum.failed()), (20, 20));
+        }
     }
 
     #[test]
