@@ -70,11 +70,10 @@ async fn deploy_shifts_calls_while_the_zone_control_plane_is_down() {
     for caller in &callers {
         assert_eq!(shares(caller, calls(20)).await, [("backend-2".to_owned(), 20)].into());
     }
+    // Only for the ports with calls: the sidecar may not have seen the TCP port listen.
     let is_reserve = |text: &String| {
-        text.lines()
-            .filter(|line| line.contains("127.0.1.1:") && line.ends_with("priority::1"))
-            .count()
-            == PORTS.len()
+        let mut called = PORTS[..2].iter();
+        called.all(|(port, ..)| text.contains(&format!("127.0.1.1:{port}::priority::1")))
     };
     wait::for_state(
         "the stopped instance is a reserve",

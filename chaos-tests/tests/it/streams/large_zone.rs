@@ -27,6 +27,8 @@ use super::{Bed, put};
 const OF_WEST: &str = "kri_msvc_default_west__backend";
 const OF_ALL: &str = "kri_mzsvc_default___backend";
 const TABLES: &str = "cluster.self_zoneingress_tables.upstream_cx_total";
+/// A caller has a host for each of the nine instances, and one at which the ingress chooses the instance.
+const INSTANCES_AND_RESERVE: u64 = 10;
 
 /// The numbers of the stand-ins that have had an HTTP connection.
 type Reached = Arc<Mutex<BTreeSet<u8>>>;
@@ -125,7 +127,7 @@ async fn start(data: &tempfile::TempDir, is_hidden: bool, is_large: bool) -> Opt
         clouds.start_ingress_in("hub", 3, &[]).await.unwrap();
     }
     clouds.start_ingress_in("west", 1, &[]).await.unwrap();
-    caller_has_hosts(&clouds, 9).await;
+    caller_has_hosts(&clouds, INSTANCES_AND_RESERVE).await;
     Some((clouds, reached, (servers, web)))
 }
 
@@ -257,7 +259,7 @@ async fn grow_and_shrink(bed: &mut Bed) {
                 .await
                 .unwrap();
         }
-        caller_has_hosts(&bed.clouds, 9).await;
+        caller_has_hosts(&bed.clouds, INSTANCES_AND_RESERVE).await;
         bed.expect_closed(&[], "the service shrinks").await;
     }
     // Connections that were opened to more than 100 instances are renewed after 30 s. Their streams must outlast that.

@@ -163,7 +163,7 @@ async fn invalid_event_queries_are_rejected_with_reasons() {
         "too many parts", "/events?subject=Dataplane/a/b/c" => 400, title, "<kind>/<name>";
         "two meshes", "/events?subject=Dataplane/a/b&mesh=c" => 400, title, "the subject is in";
         "no severity", "/events?type=Error" => 400, title, "Normal or Warning";
-        "an unknown reason", "/events?reason=Refused" => 400, title, "ProxyRefused, ConfigRefused";
+        "an unknown reason", "/events?reason=Refused" => 400, title, "ProxyLost, ProxyRefused";
         "no time", "/events?since=yesterday" => 400, title, "2026-01-31T10:00:00Z";
         "no time either", "/events?until=-5m" => 400, title, "how long ago";
         "no position", "/events?offset=x" => 400, title, "the id of an event";
