@@ -29,6 +29,8 @@ fn adapt(schema: &mut Value, is_proto: bool) {
     let Some(keywords) = schema.as_object_mut() else { return };
     keywords.remove(CHOICES);
     keywords.remove("format");
+    // The API server drops an empty `properties`, so Argo CD would find a difference for ever.
+    keywords.retain(|keyword, part| keyword != "properties" || *part != json!({}));
     if is_proto && keywords.get("type").is_some_and(|kind| kind == "integer") {
         keywords.remove("type");
         keywords.insert("x-kubernetes-int-or-string".to_owned(), true.into());
@@ -152,6 +154,11 @@ mod tests {
         for kind in kinds() {
             assert!(definition(kind).to_string().len() < 200 * 1024, "{kind}");
         }
+    }
+
+    #[test]
+    fn no_definition_has_empty_properties_which_the_api_server_drops() {
+        assert!(!yaml().contains("properties: {}"));
     }
 
     #[test]

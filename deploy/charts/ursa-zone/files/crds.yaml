@@ -219,7 +219,6 @@ spec:
                               type: string
                             tcp:
                               description: Probes by opening a TCP connection.
-                              properties: {}
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             timeout:
@@ -1403,9 +1402,9 @@ spec:
                                   called.
                                 items:
                                   description: >-
-                                    A reference to the service that receives a request. `labels` select the
-                                    service; if several match, the oldest is used. `sectionName` or else `port` selects the
-                                    port. If both are absent, the service must have exactly one port.
+                                    A service that receives requests of a rule. `labels` select the service; if
+                                    several match, the oldest is used. `sectionName` or else `port` selects the port. If
+                                    both are absent, the service must have exactly one port.
                                   properties:
                                     kind:
                                       description: |-
@@ -1424,6 +1423,84 @@ spec:
                                     port:
                                       description: The number of the service's port.
                                       type: integer
+                                    requestHeaderModifier:
+                                      description: |-
+                                        Changes the headers of the requests to this backend. The rule's filters apply afterwards.
+                                        
+                                        Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
+                                      properties:
+                                        add:
+                                          description: Headers that are added beside those of the same name.
+                                          items:
+                                            properties:
+                                              name:
+                                                description: The name of the header.
+                                                type: string
+                                              value:
+                                                description: The value of the header.
+                                                type: string
+                                            type: object
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          type: array
+                                        remove:
+                                          description: The names of the headers to remove.
+                                          items:
+                                            type: string
+                                          type: array
+                                        set:
+                                          description: Headers that replace those of the same name.
+                                          items:
+                                            properties:
+                                              name:
+                                                description: The name of the header.
+                                                type: string
+                                              value:
+                                                description: The value of the header.
+                                                type: string
+                                            type: object
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          type: array
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
+                                    responseHeaderModifier:
+                                      description: |-
+                                        Changes the headers of this backend's responses. The rule's filters apply afterwards.
+                                        
+                                        Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
+                                      properties:
+                                        add:
+                                          description: Headers that are added beside those of the same name.
+                                          items:
+                                            properties:
+                                              name:
+                                                description: The name of the header.
+                                                type: string
+                                              value:
+                                                description: The value of the header.
+                                                type: string
+                                            type: object
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          type: array
+                                        remove:
+                                          description: The names of the headers to remove.
+                                          items:
+                                            type: string
+                                          type: array
+                                        set:
+                                          description: Headers that replace those of the same name.
+                                          items:
+                                            properties:
+                                              name:
+                                                description: The name of the header.
+                                                type: string
+                                              value:
+                                                description: The value of the header.
+                                                type: string
+                                            type: object
+                                            x-kubernetes-preserve-unknown-fields: true
+                                          type: array
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                     sectionName:
                                       description: The name of the service's port.
                                       type: string
@@ -5004,7 +5081,6 @@ spec:
                                 Calls a random endpoint. It has no settings.
                                 
                                 The empty settings of a load balancing algorithm that has no options.
-                              properties: {}
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             ringHash:
@@ -5029,7 +5105,6 @@ spec:
                                 Calls the endpoints in turn. It has no settings.
                                 
                                 The empty settings of a load balancing algorithm that has no options.
-                              properties: {}
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             type:
