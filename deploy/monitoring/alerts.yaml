@@ -184,53 +184,53 @@ groups:
     rules:
       - alert: UrsaCallsFail
         expr: |
-          sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_requests_total{outcome="failed"}[3m]))
-            / sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_requests_total[3m]))
+          sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (rate(ursa_client_requests_total{outcome="failed"}[3m]))
+            / sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (rate(ursa_client_requests_total[3m]))
           > 0.05
-          and sum by (mesh, service_peer_name, service_peer_zone) (increase(ursa_client_requests_total{outcome="failed"}[3m])) > 10
+          and sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (increase(ursa_client_requests_total{outcome="failed"}[3m])) > 10
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $value | humanizePercentage }} of the calls to {{ $labels.service_peer_name }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} fail
+            {{ $value | humanizePercentage }} of the calls to {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} fail
           description: >-
-            They get an error of the service, or no complete answer. `ursactl traffic {{ $labels.service_peer_name }}` says who is
-            concerned, and which change may be the cause. `ursactl why CALLER {{ $labels.service_peer_name }}` finds where a call ends.
+            They get an error of the service, or no complete answer. `ursactl traffic {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}` says who is
+            concerned, and which change may be the cause. `ursactl why CALLER {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}` finds where a call ends.
             See docs/operate/troubleshooting.md#503-504-429-or-slow
 
       # For services that are not HTTP. Of HTTP services the requests are judged, above.
       # A denied connection counts as failed, so the rule leaves out the callers that are refused on purpose.
       - alert: UrsaConnectionsFail
         expr: |
-          sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total{outcome!="established"}[3m])
+          sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (rate(ursa_client_connections_total{outcome!="established"}[3m])
               unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m]))
-            / sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_connections_total[3m])
+            / sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (rate(ursa_client_connections_total[3m])
               unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m]))
           > 0.05
-          and sum by (mesh, service_peer_name, service_peer_zone) (increase(ursa_client_connections_total{outcome!="established"}[3m])
+          and sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (increase(ursa_client_connections_total{outcome!="established"}[3m])
               unless ignoring (outcome) max_over_time(ursa_client_refused_on_purpose[3m])) > 10
-          unless sum by (mesh, service_peer_name, service_peer_zone) (rate(ursa_client_requests_total[3m])) > 0
+          unless sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone) (rate(ursa_client_requests_total[3m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ $value | humanizePercentage }} of the connections to {{ $labels.service_peer_name }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} fail
+            {{ $value | humanizePercentage }} of the connections to {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} fail
           description: >-
-            `ursactl traffic {{ $labels.service_peer_name }}` says who is concerned. `ursactl why CALLER {{ $labels.service_peer_name }}`
+            `ursactl traffic {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}` says who is concerned. `ursactl why CALLER {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}`
             finds where a connection ends.
             See docs/operate/troubleshooting.md#connection-refused-or-reset
 
       # Compared with the same time of yesterday, because each service has a speed of its own.
       - alert: UrsaCallsSlow
         expr: |
-          (histogram_quantile(0.5, sum by (mesh, service_peer_name, service_peer_zone, le) (rate(http_client_request_duration_seconds_bucket[15m]))) > 0.25)
-            > 5 * histogram_quantile(0.5, sum by (mesh, service_peer_name, service_peer_zone, le) (rate(http_client_request_duration_seconds_bucket[15m] offset 1d)))
+          (histogram_quantile(0.5, sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone, le) (rate(http_client_request_duration_seconds_bucket[15m]))) > 0.25)
+            > 5 * histogram_quantile(0.5, sum by (mesh, service_peer_name, service_peer_namespace, service_peer_zone, le) (rate(http_client_request_duration_seconds_bucket[15m] offset 1d)))
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: >-
-            Calls to {{ $labels.service_peer_name }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} take more than 5 times as long as yesterday
+            Calls to {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} take more than 5 times as long as yesterday
           description: >-
-            Half of them take longer than {{ $value | humanizeDuration }}. `ursactl traffic {{ $labels.service_peer_name }}` says who is
+            Half of them take longer than {{ $value | humanizeDuration }}. `ursactl traffic {{ $labels.service_peer_name }}{{ with $labels.service_peer_namespace }}.{{ . }}{{ end }}` says who is
             concerned, and which change may be the cause.
             See docs/operate/troubleshooting.md#503-504-429-or-slow

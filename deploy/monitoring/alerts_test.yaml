@@ -162,46 +162,63 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertname="UrsaZoneOffline", alertstate="firing", severity="warning"}' }
 
+  # pay fails in the namespace staging, which has a fiftieth of its calls, and works in shop.
+  - interval: 1m
+    input_series:
+      - { series: 'ursa_client_requests_total{mesh="default", service_peer_name="pay", service_peer_namespace="shop", service_peer_zone="east", outcome="answered"}', values: '0+980x30' }
+      - { series: 'ursa_client_requests_total{mesh="default", service_peer_name="pay", service_peer_namespace="staging", service_peer_zone="east", outcome="failed"}', values: '0+20x30' }
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: UrsaCallsFail
+        exp_alerts:
+          - exp_labels: { severity: critical, mesh: default, service_peer_name: pay, service_peer_namespace: staging, service_peer_zone: east }
+            exp_annotations:
+              summary: 100% of the calls to pay.staging in zone east fail
+              description: >-
+                They get an error of the service, or no complete answer. `ursactl traffic pay.staging` says who is
+                concerned, and which change may be the cause. `ursactl why CALLER pay.staging` finds where a call ends.
+                See docs/operate/troubleshooting.md#503-504-429-or-slow
+
   # A tenth of the calls to api fails; of the connections to the database, every fifth.
   - interval: 1m
     input_series:
-      - { series: 'ursa_client_requests_total{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", outcome="answered"}', values: '0+90x30' }
-      - { series: 'ursa_client_requests_total{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", outcome="failed"}', values: '0+10x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="failed"}', values: '0+10x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
+      - { series: 'ursa_client_requests_total{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", outcome="answered"}', values: '0+90x30' }
+      - { series: 'ursa_client_requests_total{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", outcome="failed"}', values: '0+10x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east", outcome="failed"}', values: '0+10x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
     promql_expr_test:
       - eval_time: 30m
         expr: ALERTS{alertstate="firing"}
         exp_samples:
-          - { value: 1, labels: 'ALERTS{alertname="UrsaCallsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="api", service_peer_zone="west"}' }
-          - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="db", service_peer_zone="east"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaCallsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east"}' }
 
   # A denial refuses all connections of report. Only at queue, an allowed caller fails too.
   - interval: 1m
     input_series:
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
-      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_zone="east"}', values: '1+0x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="failed"}', values: '0+0x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
-      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_zone="east"}', values: '1+0x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_zone="east", outcome="failed"}', values: '0+10x30' }
-      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
+      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east"}', values: '1+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east", outcome="failed"}', values: '0+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="db", service_peer_namespace="shop", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_namespace="shop", service_peer_zone="east", outcome="failed"}', values: '0+900x30' }
+      - { series: 'ursa_client_refused_on_purpose{mesh="default", zone="east", service_name="report", service_peer_name="queue", service_peer_namespace="shop", service_peer_zone="east"}', values: '1+0x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_namespace="shop", service_peer_zone="east", outcome="failed"}', values: '0+10x30' }
+      - { series: 'ursa_client_connections_total{mesh="default", zone="east", service_name="web", service_peer_name="queue", service_peer_namespace="shop", service_peer_zone="east", outcome="established"}', values: '0+40x30' }
     promql_expr_test:
       - eval_time: 30m
         expr: ALERTS{alertstate="firing"}
         exp_samples:
-          - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="queue", service_peer_zone="east"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaConnectionsFail", alertstate="firing", severity="critical", mesh="default", service_peer_name="queue", service_peer_namespace="shop", service_peer_zone="east"}' }
 
   # Calls took less than 50 ms yesterday, and take up to a second from minute 1500 on.
   - interval: 1m
     input_series:
-      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", le="0.05"}', values: '0+600x1500 900000x60' }
-      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", le="0.5"}', values: '0+600x1500 900000x60' }
-      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", le="1.0"}', values: '0+600x1560' }
-      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_zone="west", le="+Inf"}', values: '0+600x1560' }
+      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", le="0.05"}', values: '0+600x1500 900000x60' }
+      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", le="0.5"}', values: '0+600x1500 900000x60' }
+      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", le="1.0"}', values: '0+600x1560' }
+      - { series: 'http_client_request_duration_seconds_bucket{mesh="default", zone="east", service_name="web", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west", le="+Inf"}', values: '0+600x1560' }
     promql_expr_test:
       - eval_time: 1550m
         expr: ALERTS{alertstate="firing"}
         exp_samples:
-          - { value: 1, labels: 'ALERTS{alertname="UrsaCallsSlow", alertstate="firing", severity="warning", mesh="default", service_peer_name="api", service_peer_zone="west"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaCallsSlow", alertstate="firing", severity="warning", mesh="default", service_peer_name="api", service_peer_namespace="shop", service_peer_zone="west"}' }

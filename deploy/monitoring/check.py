@@ -32,6 +32,8 @@ ALERTS, TESTS = HERE / "alerts.yaml", HERE / "alerts_test.yaml"
 # What Grafana puts in place of its variables.
 INTERVALS = {"$__rate_interval": "1m", "$__interval": "15s", "$__range": "1h"}
 PATIENCE = 60
+# These labels are empty for machines, and Prometheus drops an empty label. `make test-ecosystem` reads them in a cluster.
+NAMESPACES = {"service_namespace", "service_peer_namespace"}
 passed = failed = 0
 
 
@@ -242,7 +244,7 @@ def unknown(prometheus, query):
         series = prometheus.series(metric)
         if not series:
             return f"no target has the metric {metric}"
-        labels = set().union(*series)
+        labels = NAMESPACES.union(*series)
         known |= labels
         for label, _, _ in matchers:
             if label not in labels:
@@ -269,7 +271,7 @@ def check_queries(prometheus, dashboards):
         for name, variable in variables.items():
             if variable["type"] == "query":
                 selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", filled(variable["query"]["query"], variables)).groups()
-                check(f"{file}: variable {name}", not any(label in of for of in prometheus.series(selector)) and f"{selector} has no label {label}")
+                check(f"{file}: variable {name}", not any(label in NAMESPACES.union(of) for of in prometheus.series(selector)) and f"{selector} has no label {label}")
         for panel in panels_of(dashboard):
             for target in panel["targets"]:
                 query = filled(target["expr"], variables)
@@ -279,7 +281,7 @@ def check_queries(prometheus, dashboards):
                     problem = (
                         unknown(prometheus, query)
                         or not result and "it is empty"
-                        or legend - set().union(*(of["metric"] for of in result)) and f"the legend names labels that are not there: {legend}"
+                        or legend - NAMESPACES.union(*(of["metric"] for of in result)) and f"the legend names labels that are not there: {legend}"
                     )
                 except ValueError as refusal:
                     problem = refusal

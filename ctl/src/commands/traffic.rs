@@ -8,9 +8,11 @@ use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::incident::{IncidentCauseKind, IncidentList, TrafficIncident};
 use ursa_diagnosis::services::ServiceHealthList;
+use ursa_model::labels::{K8S_NAMESPACE, WORKLOAD, WORKLOAD_NAME, ZONE};
 use ursa_model::read::nearest;
+use ursa_traffic::edge::{OUTSIDE, split_name};
 use ursa_traffic::picture::{BaselineAcceptanceResponse, EdgeTrafficStats, MissingZone, TrafficStats, TrafficSummary, ZoneTrafficStats};
-use ursa_traffic::{alarms::percent, edge::OUTSIDE, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
+use ursa_traffic::{CalledServicePort, alarms::percent, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
 
 use crate::access::MeshArgs;
 use crate::durations::{age, in_words};
@@ -28,7 +30,7 @@ const RED_SHARE: f64 = 0.01;
 
 #[derive(Args, Clone, Debug)]
 pub struct TrafficArgs {
-    /// Only calls to and from this service
+    /// Only calls to and from this service: [ZONE/]NAME[.NAMESPACE][:PORT]
     #[arg(value_name = "SERVICE")]
     pub(super) service: Option<String>,
     /// Only calls from or to this zone
@@ -118,14 +120,21 @@ impl TrafficArgs {
             return Ok(());
         };
         let services: ServiceHealthList = typed(&services)?;
-        let names = Vec::from_iter(services.items.iter().map(|one| one.service.name.as_str()));
-        for label in [ursa_model::labels::WORKLOAD, ursa_model::labels::WORKLOAD_NAME] {
-            let callers = format!("/meshes/{}/dataplanes?size=1&filter[labels.{label}]={}", part(mesh), part(name));
-            if names.contains(&name) || client.read_as::<ListPage<Value>>(&callers)?.total != 0 {
-                return Ok(());
+        let without_port = name.rsplit_once(':').map_or(name, |(service, _)| service);
+        if services.items.iter().any(|one| one.service.is_named(without_port)) {
+            if without_port != name {
+                note(&format!(
+                    "Write the port as `ursactl traffic {without_port}` prints it: by its name, if it has one."
+                ));
             }
+            return Ok(());
         }
-        let hint = nearest(name, &names)
+        if is_workload(client, mesh, name)? {
+            return Ok(());
+        }
+        let full = |service: &CalledServicePort| format!("{}.{}", service.name, service.namespace).trim_end_matches('.').to_owned();
+        let known = Vec::from_iter(services.items.iter().flat_map(|one| [one.service.name.clone(), full(&one.service)]));
+        let hint = nearest(split_name(name)[1], &Vec::from_iter(known.iter().map(String::as_str)))
             .map(|near| format!(". Did you mean {near}?"))
             .unwrap_or_default();
         Err(Error::new(
@@ -180,6 +189,26 @@ impl TrafficArgs {
             std::thread::sleep(PAUSE);
         }
     }
+}
+
+/// Whether a proxy has the workload or ServiceAccount `[ZONE/]NAME[.NAMESPACE]`.
+fn is_workload(client: &mut BlockingClient, mesh: &str, text: &str) -> Result<bool> {
+    let [zone, full, ""] = split_name(text) else { return Ok(false) };
+    // A name may have dots itself.
+    for (name, namespace) in [(full, "")].into_iter().chain(full.rsplit_once('.')) {
+        for label in [WORKLOAD, WORKLOAD_NAME] {
+            let mut path = format!("/meshes/{}/dataplanes?size=1&filter[labels.{label}]={}", part(mesh), part(name));
+            for (key, value) in [(ZONE, zone), (K8S_NAMESPACE, namespace)] {
+                if !value.is_empty() {
+                    path += &format!("&filter[labels.{key}]={}", part(value));
+                }
+            }
+            if client.read_as::<ListPage<Value>>(&path)?.total != 0 {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 #[derive(Args, Clone, Debug)]

@@ -73,7 +73,7 @@ function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare,
     ${lines.map(([words, type], at) => html`<text class=${type} x=${x} y=${y - height / 2 + 12 + 13 * at}>${words}</text>`)}`;
   const why = kind && whyOf(worst);
   if (!why) return html`<g class="label ${kind}">${text}</g>`;
-  const words = `Why? Calls from ${worst.from.workload} to ${worst.to.name}: ${reasons(worst) || errors}`;
+  const words = `Why? Calls from ${qualified(worst.from.workload, worst.from.namespace)} to ${qualified(worst.to.name, worst.to.namespace)}: ${reasons(worst) || errors}`;
   return html`<a class="label ${kind}" href=${why} aria-label=${words}><title>${words}</title>${text}</a>`;
 }
 

@@ -33,7 +33,7 @@ function Trouble({ edge }) {
   return Math.max(edge.failedShare, edge.refusedShare) >= MANY && html`<div class="trouble">${reasons(edge)} ${why && html`<a href=${why}>Why?</a>`}</div>`;
 }
 
-const Caller = ({ from }) => html`<a href=${to('traffic', from.workload)}>${qualified(from.workload, from.namespace)}</a>
+const Caller = ({ from }) => html`<a href=${to('traffic', qualified(from.workload, from.namespace))}>${qualified(from.workload, from.namespace)}</a>
   ${' '}<small class="quiet">${from.zone}</small>`;
 
 /** The column of the caller, for a table about one service. */
@@ -78,7 +78,8 @@ export function Edges({ picture, path, query, choose, search: { text, write, wan
   const needsMore = wanted || (size > picture.edges.length && picture.edgeCount > picture.edges.length);
   const { answer, error, path: pathOfMore } = useLive(needsMore ? `/traffic?${query}&size=${SEARCHED}${only}` : null);
   const { edges, edgeCount } = needsMore && answer ? answer : picture;
-  const found = edges.filter(({ from, to: called }) => !wanted || [from.workload, called.name].some((name) => name.toLowerCase().includes(wanted)));
+  const namesOf = ({ from, to: called }) => [qualified(from.workload, from.namespace), qualified(called.name, called.namespace)];
+  const found = edges.filter((edge) => !wanted || namesOf(edge).some((name) => name.toLowerCase().includes(wanted)));
   const isPart = wanted && edges.length < edgeCount;
   const what = [wanted, size, needsMore && answer ? pathOfMore : path].join(' ');
   const rows = found.slice(0, size);

@@ -4,7 +4,7 @@ import { isAcute, kindOf, servicesOf } from './alarms.js';
 import { Skippable } from './keyboard.js';
 import { count, isFailing, isRefusing, milliseconds, rate, share } from './numbers.js';
 import { Badge, to, useAnswer } from './parts.js';
-import { keyOf, mapOf, pageOf } from './services.js';
+import { keyOf, mapOf, pageOf, qualified } from './services.js';
 
 /** If a zone has at most this many services, all are shown with their names. */
 const NAMED = 8;
@@ -36,8 +36,10 @@ function move(event) {
 /** Passthrough has no page, so it links to the map. */
 const linkOf = (service) => pageOf(service.mesh, service) ?? mapOf(service.mesh, service);
 
-const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${linkOf(service)} title=${service.name}>
-  <b>${service.name}</b> <span>${trouble?.text ?? `${rate(service.callsPerSecond)}/s`}</span></a></li>`;
+const nameOf = ({ name, namespace }) => qualified(name, namespace);
+
+const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${linkOf(service)} title=${nameOf(service)}>
+  <b>${nameOf(service)}</b> <span>${trouble?.text ?? `${rate(service.callsPerSecond)}/s`}</span></a></li>`;
 
 function Squares({ services, most }) {
   const [shown, show] = useState(null);

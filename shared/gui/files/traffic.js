@@ -8,7 +8,7 @@ import { Matrix } from './matrix.js';
 import { plural, rate, share } from './numbers.js';
 import { OutsideHosts } from './outside.js';
 import { Problem, useAnswer } from './parts.js';
-import { kriOf } from './services.js';
+import { kriOf, qualified } from './services.js';
 import { Zones } from './squares.js';
 import { Timeline } from './timeline.js';
 import { clock } from './times.js';
@@ -51,9 +51,9 @@ export function Traffic({ searched = '' }) {
   if (needed > size) resize(needed);
   // If the text is a whole name, let the control plane filter by it. That also finds edges beyond the size limit of a response.
   const wanted = text.trim().toLowerCase();
-  const service = wanted === searched || picture?.services.some(({ name }) => name === wanted) ? wanted : '';
+  const named = picture?.services.find(({ name, namespace }) => [name, qualified(name, namespace)].includes(wanted));
+  const service = wanted === searched || named ? wanted : '';
   const about = [service ? `to and from ${service}` : 'of all services', mesh && `in mesh ${mesh}`].filter(Boolean).join(' ');
-  const named = picture?.services.find(({ name }) => name === service);
   return html`
     <div class="title"><h1>Traffic</h1>
       <span class="quiet">${(isPaused || error) && at ? `as it was at ${clock(at)}` : 'the last minute, live'}</span>

@@ -18,6 +18,19 @@ pub fn names(text: &str, name: &str, namespace: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || (!namespace.is_empty() && rest.strip_prefix('.') == Some(namespace)))
 }
 
+/// Splits `[ZONE/]NAME[:PORT]` into the zone, the name and the port. An absent part is empty.
+pub fn split_name(text: &str) -> [&str; 3] {
+    let (zone, rest) = text.split_once('/').unwrap_or(("", text));
+    let (name, port) = rest.rsplit_once(':').unwrap_or((rest, ""));
+    [zone, name, port]
+}
+
+/// Whether `text` is `[ZONE/]NAME[.NAMESPACE][:PORT]` with these parts. The name of an outside host has a port of its own.
+fn has_parts(text: &str, [zone, name, namespace, port]: [&str; 4]) -> bool {
+    let [wanted_zone, wanted, wanted_port] = split_name(text);
+    text == name || (names(wanted, name, namespace) && ["", zone].contains(&wanted_zone) && ["", port].contains(&wanted_port))
+}
+
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "Edge")]
@@ -47,6 +60,12 @@ impl CallingWorkload {
             namespace: String::new(),
             workload: OUTSIDE.to_owned(),
         }
+    }
+
+    /// Whether `text` names this workload, or its ServiceAccount `account`, as `[ZONE/]NAME[.NAMESPACE]`.
+    pub fn is_named(&self, text: &str, account: &str) -> bool {
+        let has_name = |name| has_parts(text, [&self.zone, name, &self.namespace, ""]);
+        has_name(&self.workload) || has_name(account)
     }
 
     /// Whether this is [`CallingWorkload::outside`].
@@ -140,6 +159,11 @@ impl CalledServicePort {
             name,
             ..Self::passthrough()
         }
+    }
+
+    /// Whether `text` names this port, as `[ZONE/]NAME[.NAMESPACE][:PORT]`.
+    pub fn is_named(&self, text: &str) -> bool {
+        has_parts(text, [&self.zone, &self.name, &self.namespace, &self.port])
     }
 
     /// Whether this is a [`CalledServicePort::host`].

@@ -24,7 +24,7 @@ pub struct TrafficQuery {
     /// Matches the zone of the caller or of the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Name of a service, or of a workload that calls.
+    /// A service, or a workload that calls, as `[ZONE/]NAME[.NAMESPACE][:PORT]`. A zone before 0.7 knows only `NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// Name of the workload that calls.
@@ -101,14 +101,11 @@ impl TrafficQuery {
             wanted.name == to.name && parts.iter().all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
         let account = self.accounts.get(from).unwrap_or(&from.workload);
+        let is_either_end = |name: &str| from.is_named(name, account) || to.is_named(name) || to.is_host() && name == PASSTHROUGH;
         is(&self.mesh, [mesh, mesh])
             && is(&self.zone, [&from.zone, &to.zone])
-            && (is(&self.service, [&from.workload, &to.name])
-                || self
-                    .service
-                    .as_ref()
-                    .is_some_and(|name| name == account || to.is_host() && name == PASSTHROUGH))
-            && is(&self.from, [&from.workload, account])
+            && self.service.as_deref().is_none_or(is_either_end)
+            && self.from.as_deref().is_none_or(|name| from.is_named(name, account))
             && self.to.as_deref().is_none_or(is_callee)
     }
 }

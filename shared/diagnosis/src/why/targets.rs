@@ -126,7 +126,8 @@ fn rules_of(route: &Resource) -> Vec<(TargetRef, bool, Vec<BackendRef>)> {
         for to in route.spec::<MeshHTTPRoute>().into_iter().flat_map(|spec| spec.to) {
             let parent = &to.target_ref;
             let read = |rule: mesh_http_route::HttpRouteRule| {
-                Some((parent.clone(), rule.matches.iter().any(takes_any_path), rule.default.backend_refs?))
+                let backends = rule.default.backend_refs.is_some().then(|| rule.default.references())?;
+                Some((parent.clone(), rule.matches.iter().any(takes_any_path), backends))
             };
             rules.extend(to.rules.into_iter().filter_map(read));
         }

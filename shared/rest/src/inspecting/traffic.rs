@@ -30,7 +30,7 @@ use crate::routing::{ApiRoute, RequestContext};
 const TITLE: &str = "Could not read the traffic";
 
 pub(super) fn routes() -> Vec<ApiRoute> {
-    let service = parameters::text("service", "To or from this service");
+    let service = parameters::text("service", "To or from this service, as `[ZONE/]NAME[.NAMESPACE][:PORT]`");
     let from = parameters::text("from", "Calls from this workload");
     let to = parameters::text("to", "Calls to the service with this name or KRI");
     routes! { [tag: "Inspect"]

@@ -86,6 +86,40 @@ fn calls_to_a_service_of_several_zones_are_in_the_zones_that_they_went_to() {
 }
 
 #[test]
+fn service_query_takes_zone_namespace_and_port() {
+    let edge = TrafficEdge::from_names(["m", "east", "front", "web", "MeshService", "west", "shop", "pay", "http"].map(str::to_owned));
+    let matches = |name: &&str| {
+        let query = TrafficQuery {
+            service: Some((*name).to_owned()),
+            ..TrafficQuery::default()
+        };
+        query.wants(&edge)
+    };
+    let own = [
+        "pay",
+        "pay.shop",
+        "pay:http",
+        "west/pay",
+        "west/pay.shop:http",
+        "web.front",
+        "east/web",
+    ];
+    let others = [
+        "pay.staging",
+        "pay.",
+        "pay:grpc",
+        "east/pay",
+        "web.shop",
+        "web:http",
+        "west/web",
+        "shop",
+        "/",
+        ":",
+    ];
+    assert_eq!(Vec::from_iter(own.into_iter().chain(others).filter(matches)), own);
+}
+
+#[test]
 fn service_query_matches_inbound_and_outbound_edges() {
     let wanted = |query: TrafficQuery| {
         let window = window();
