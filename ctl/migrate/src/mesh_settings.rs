@@ -2,7 +2,7 @@
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels,
-    kind::mesh::{POD_PORTS, PORT_PROTOCOLS},
+    kind::mesh::{POD_PORTS, PORT_PROTOCOLS, TRACE_CONVENTION},
     kuma_tags,
     read::nearest,
 };
@@ -56,6 +56,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Re
     mesh.labels.insert("ursa.io/service-tags".into(), "true".into());
     // Kuma reads no protocol from a port's name.
     mesh.labels.insert(PORT_PROTOCOLS.into(), "declared".into());
+    mesh.labels.insert(TRACE_CONVENTION.into(), "kuma".into());
     // No permission of Kuma opens a port without a Service. Source: Kuma 2.14, `useStrictInboundPorts` in `pkg/xds/generator`.
     if conversion.mesh.mtls != KumaMtlsMode::Off {
         mesh.labels.insert(POD_PORTS.into(), "services".into());

@@ -12,7 +12,8 @@ use serde_json::Value;
 use ursa_model::{
     Kri,
     kind::mesh_http_route::{
-        BackendRef, FilterType, HttpRouteFilter, HttpRouteMatch, HttpRouteRule, NO_MATCHING_RULE, PathMatch, PathMatchType, UNRESOLVED,
+        BackendRef, FilterType, HeaderModifier, HttpRouteFilter, HttpRouteMatch, HttpRouteRule, NO_MATCHING_RULE, PathMatch, PathMatchType,
+        UNRESOLVED,
     },
     labels,
 };
@@ -56,6 +57,22 @@ pub struct RouteBackend {
     pub destination: Kri,
     /// The backend's weight. At least 1.
     pub weight: u32,
+    /// The changes to the headers of this backend's requests.
+    pub request_headers: Option<HeaderModifier>,
+    /// The changes to the headers of this backend's responses.
+    pub response_headers: Option<HeaderModifier>,
+}
+
+impl RouteBackend {
+    /// Returns a backend that changes no headers.
+    pub fn new(destination: Kri, weight: u32) -> Self {
+        Self {
+            destination,
+            weight,
+            request_headers: None,
+            response_headers: None,
+        }
+    }
 }
 
 impl ResolvedHttpRoute {
@@ -93,10 +110,7 @@ pub fn routes(rules: Option<&OutboundResourceRules>, to: &DestinationPort<'_>, d
     if !to.port.is_http_like() && !rules.iter().any(names_backends) {
         return Vec::new();
     }
-    let whole = RouteBackend {
-        destination: own,
-        weight: WHOLE,
-    };
+    let whole = RouteBackend::new(own, WHOLE);
     let origins = merged.map_or(&[][..], |merged| merged.of_rules.as_slice());
     let mut routes: Vec<ResolvedHttpRoute> = rules
         .iter()
@@ -169,14 +183,16 @@ fn root() -> PathMatch {
 pub fn routes_of(rule: &HttpRouteRule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<ResolvedHttpRoute> {
     let policy = &origin.policy;
     let mut cluster = |backend: &BackendRef| if backend.weight > 0 { resolve(backend) } else { None };
-    let named = rule.default.backend_refs.as_deref().unwrap_or_default();
+    let named = rule.default.references();
     let mut backends = Vec::new();
     let mut unresolved_weight = 0;
-    for backend in named {
+    for (backend, written) in named.iter().zip(rule.default.backend_refs.iter().flatten()) {
         match cluster(backend) {
             Some(destination) => backends.push(RouteBackend {
                 destination,
                 weight: backend.weight,
+                request_headers: written.request_header_modifier.clone(),
+                response_headers: written.response_header_modifier.clone(),
             }),
             None => unresolved_weight += u64::from(backend.weight),
         }
@@ -195,7 +211,7 @@ pub fn routes_of(rule: &HttpRouteRule, origin: &RuleOrigin, mut resolve: impl Fn
         filters,
         all_unresolved: !named.is_empty() && backends.is_empty(),
         backends,
-        error_status: error_status(named, unresolved_weight),
+        error_status: error_status(&named, unresolved_weight),
         unresolved_weight,
         mirrors,
         timeout: rule.default.request_timeout.map(|timeout| timeout.0),

@@ -53,10 +53,7 @@ impl TcpTrafficSplit {
         };
         for backend in backends.iter().filter(|backend| backend.weight > 0) {
             match resolve(backend) {
-                Some(destination) => split.backends.push(RouteBackend {
-                    destination,
-                    weight: backend.weight,
-                }),
+                Some(destination) => split.backends.push(RouteBackend::new(destination, backend.weight)),
                 None => split.nowhere = split.nowhere.saturating_add(backend.weight),
             }
         }

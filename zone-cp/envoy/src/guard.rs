@@ -71,7 +71,7 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
             }
             if is_closed {
                 let cluster = refusing_cluster(&mut builder.plan);
-                tcp.targets = vec![WeightedTarget { cluster, weight: 1 }];
+                tcp.targets = vec![WeightedTarget::only(cluster)];
             }
             Vec::new()
         }

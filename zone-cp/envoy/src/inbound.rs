@@ -330,10 +330,7 @@ fn routes(name: &str, callers: &[&CallerMatch], version: HttpVersion) -> RouteCo
             ..RouteMatch::all(PathMatchPlan::Prefix("/".into()))
         },
         action: RouteActionPlan::Forward(Box::new(ForwardAction {
-            targets: vec![WeightedTarget {
-                cluster: name.into(),
-                weight: 1,
-            }],
+            targets: vec![WeightedTarget::only(name.into())],
             retry: is_http2.then(encode::defaults::refused_stream_retries),
             buffer_limit: is_http2.then_some(crate::capacity::RETRIED_BODY),
             ..ForwardAction::default()

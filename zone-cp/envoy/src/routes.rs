@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use ursa_model::kind::mesh_http_route::{HeaderModifier, HttpRouteFilter, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect};
+use ursa_model::kind::mesh_http_route::{
+    HeaderModifier, HeaderValue, HttpRouteFilter, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect,
+};
 use ursa_policy::{
     DestinationPort,
     paths::{PathMatchExtent, replaced_prefix, rooted},
@@ -16,6 +18,7 @@ use super::{
         balancer::{HashPolicyPlan, HashSource},
         route::{
             ForwardAction, HeaderEdits, MirrorPlan, PathRewritePlan, RedirectPath, RedirectPlan, RouteActionPlan, RouteMatch, RoutePlan,
+            TargetHeaderEdits,
         },
     },
     policy::{
@@ -101,7 +104,7 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&DestinationPort<'_>>,
     out
 }
 
-/// Converts backends to weighted clusters, and merges duplicates. Weights are scaled down if their
+/// Converts backends to weighted clusters, and merges those that differ only in their weight. Weights are scaled down if their
 /// sum exceeds Envoy's limit. `nowhere` is the weight of the traffic that is refused because it has
 /// no backend.
 pub(super) fn targets(
@@ -109,18 +112,25 @@ pub(super) fn targets(
     nowhere: u32,
     clusters: &BTreeMap<String, super::plan::ClusterPlan>,
 ) -> Vec<WeightedTarget> {
-    let mut weights: Vec<(String, u64)> = Vec::new();
+    let mut weights: Vec<(WeightedTarget, u64)> = Vec::new();
     if nowhere > 0 {
-        weights.push((names::NO_DESTINATION.to_owned(), nowhere.into()));
+        weights.push((WeightedTarget::only(names::NO_DESTINATION.to_owned()), nowhere.into()));
     }
     for backend in backends {
         let cluster = backend.destination.to_string();
         if !clusters.contains_key(&cluster) {
             continue;
         }
-        match weights.iter_mut().find(|(c, _)| *c == cluster) {
+        let mut headers = TargetHeaderEdits::default();
+        add_edits(&mut headers.request, backend.request_headers.as_ref());
+        add_edits(&mut headers.response, backend.response_headers.as_ref());
+        let target = WeightedTarget {
+            headers: (headers != TargetHeaderEdits::default()).then(|| Box::new(headers)),
+            ..WeightedTarget::only(cluster)
+        };
+        match weights.iter_mut().find(|(known, _)| *known == target) {
             Some((_, weight)) => *weight += u64::from(backend.weight),
-            None => weights.push((cluster, u64::from(backend.weight))),
+            None => weights.push((target, u64::from(backend.weight))),
         }
     }
     let sum: u64 = weights.iter().map(|(_, w)| w).sum();
@@ -132,11 +142,19 @@ pub(super) fn targets(
     };
     let weights = weights.into_iter();
     weights
-        .map(|(cluster, w)| WeightedTarget {
-            cluster,
+        .map(|(target, w)| WeightedTarget {
             weight: u32::try_from(w / scale).unwrap_or(u32::MAX).max(1),
+            ..target
         })
         .collect()
+}
+
+fn add_edits(edits: &mut HeaderEdits, modifier: Option<&HeaderModifier>) {
+    let Some(modifier) = modifier else { return };
+    let pair = |header: &HeaderValue| (header.name.clone(), header.value.clone());
+    edits.set.extend(modifier.set.iter().flatten().map(pair));
+    edits.add.extend(modifier.add.iter().flatten().map(pair));
+    edits.remove.extend(modifier.remove.iter().flatten().cloned());
 }
 
 /// Returns the share of requests that fail because their backend is unknown, in millionths. Returns
@@ -180,20 +198,8 @@ impl<'a> Edits<'a> {
     }
 
     fn add(&mut self, filter: &'a HttpRouteFilter) {
-        let edit = |out: &mut HeaderEdits, modifier: &HeaderModifier| {
-            let pairs = |list: &Option<Vec<ursa_model::kind::mesh_http_route::HeaderValue>>| -> Vec<(String, String)> {
-                list.iter().flatten().map(|h| (h.name.clone(), h.value.clone())).collect()
-            };
-            out.set.extend(pairs(&modifier.set));
-            out.add.extend(pairs(&modifier.add));
-            out.remove.extend(modifier.remove.iter().flatten().cloned());
-        };
-        if let Some(modifier) = &filter.request_header_modifier {
-            edit(&mut self.request, modifier);
-        }
-        if let Some(modifier) = &filter.response_header_modifier {
-            edit(&mut self.response, modifier);
-        }
+        add_edits(&mut self.request, filter.request_header_modifier.as_ref());
+        add_edits(&mut self.response, filter.response_header_modifier.as_ref());
         if let Some(redirect) = &filter.request_redirect {
             self.redirect = Some(redirect);
         }

@@ -29,7 +29,7 @@ use ursa_backend::validation::earlier::StoredResourceVersion;
 use ursa_model::labels::table::{self, LabelOrAnnotation};
 use ursa_model::{
     FieldViolations, Kind, ResourceOrigin,
-    kind::mesh::{BY_NAME, GUARDS, PORT_PROTOCOLS, TOKEN_BINDING},
+    kind::mesh::{BY_NAME, GUARDS, PORT_PROTOCOLS, TOKEN_BINDING, TRACE_CONVENTION},
     labels, role,
 };
 
@@ -198,9 +198,11 @@ fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
         .old_object
         .as_ref()
         .filter(|_| kind == Kind::Mesh && !objects::is_copy(kind, object, place));
-    let stored = stored.and_then(|old| old.metadata.labels.as_ref()?.get(PORT_PROTOCOLS));
-    if let Some(value) = stored.map(String::as_str).or(is_new_mesh.then_some(BY_NAME)) {
-        all.entry(PORT_PROTOCOLS.to_owned()).or_insert_with(|| value.to_owned());
+    for (key, initial) in [(PORT_PROTOCOLS, BY_NAME), (TRACE_CONVENTION, "ursa")] {
+        let stored = stored.and_then(|old| old.metadata.labels.as_ref()?.get(key));
+        if let Some(value) = stored.map(String::as_str).or(is_new_mesh.then_some(initial)) {
+            all.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        }
     }
     for key in [labels::MESH, labels::ORIGIN] {
         if let Some(value) = put.labels.get(key) {

@@ -98,13 +98,7 @@ fn ingress_passes_tls_on_by_sni() {
     let ConnectionHandler::Tcp(tcp) = &chain.handler else {
         panic!("not TCP")
     };
-    assert_eq!(
-        tcp.targets,
-        [WeightedTarget {
-            cluster: BACKEND_WEST.into(),
-            weight: 1
-        }]
-    );
+    assert_eq!(tcp.targets, [WeightedTarget::only(BACKEND_WEST.into())]);
     assert!(plan.clusters[BACKEND_WEST].tls.is_none());
     let group = &plan.endpoints[BACKEND_WEST].groups[0];
     assert_eq!(

@@ -8,7 +8,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc,
 };
-use ursa_model::{Kind, labels};
+use ursa_model::{Kind, kind::mesh::TRACE_CONVENTION, labels};
 use ursa_test_kit::{patience, wait};
 
 use crate::{
@@ -173,6 +173,61 @@ async fn spans_arrive_with_their_tags() {
     );
     for envoy in [it.frontend, it.backend] {
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn zipkin_spans_join_a_traceparent_only_with_ursas_conventions() {
+    const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let Some(binary) = binary() else { return };
+    let (address, _spans) = collector().await;
+    let mut it = OneZone::start(&binary).await;
+    it.zone.allow_frontend();
+    let backends = json!([{"type": "Zipkin", "zipkin": {"url": format!("http://{address}/api/v2/spans")}}]);
+    it.zone
+        .put_policy(Kind::MeshTrace, "all", json!({"default": {"backends": backends}}));
+    let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
+    for (conventions, joins) in [("kuma", false), ("ursa", true)] {
+        let labels = support::labels([(TRACE_CONVENTION, conventions)]);
+        it.zone.put_at(Kind::Mesh, "", MESH, labels, json!({}), None);
+        it.push().await;
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
+        let seen = connection.get("/", &[("traceparent", &parent)]).await.unwrap().json();
+        let header = |name: &str| seen["headers"][name].as_str().unwrap();
+        assert_eq!(header("x-b3-traceid") == TRACE, joins, "{seen}");
+        assert_eq!(header("traceparent") != parent, joins, "{seen}");
+        assert!(header("traceparent").contains(TRACE), "{seen}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn header_modifiers_of_a_backend_apply_only_to_its_requests() {
+    let Some(binary) = binary() else { return };
+    let mut it = OneZone::start(&binary).await;
+    it.zone.allow_frontend();
+    let plain = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "sectionName": "http"});
+    let mut canary = plain.clone();
+    canary["requestHeaderModifier"] = json!({"set": [{"name": "x-release", "value": "canary"}], "remove": ["x-old"]});
+    canary["responseHeaderModifier"] = json!({"add": [{"name": "set-cookie", "value": "release=100%"}]});
+    let rule = |path: &str, backends: Value| json!({"matches": [{"path": {"type": "Exact", "value": path}}], "default": {"backendRefs": backends}});
+    let rules = [rule("/canary", json!([canary])), rule("/both", json!([plain, canary]))];
+    it.zone
+        .put_policy(Kind::MeshHTTPRoute, "r", json!({"to": [{"targetRef": plain, "rules": rules}]}));
+    it.push().await;
+    let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
+    let (unchanged, changed) = (r#"null "yes" "#, r#""canary" null release=100%"#);
+    for (path, expected) in [
+        ("/canary", vec![changed]),
+        ("/both", vec![changed, unchanged]),
+        ("/", vec![unchanged]),
+    ] {
+        let mut seen = std::collections::BTreeSet::new();
+        for _ in 0..40 {
+            let response = connection.get(path, &[("x-old", "yes")]).await.unwrap();
+            let sent = &response.json()["headers"];
+            seen.insert(format!("{} {} {}", sent["x-release"], sent["x-old"], response.header("set-cookie")));
+        }
+        assert_eq!(Vec::from_iter(seen), expected, "{path}");
     }
 }
 

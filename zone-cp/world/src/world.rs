@@ -8,7 +8,7 @@ use ursa_model::{
     Kind, Resource, ResourceKey, ResourceOrigin, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, binds_labels, closes_guards, is_closed},
+        mesh::{DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, binds_labels, closes_guards, is_closed, traces_as_kuma},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -155,8 +155,17 @@ impl ZoneSnapshot {
                 is_closed(&mesh.labels),
                 closes_guards(&mesh.labels),
                 binds_labels(&mesh.labels),
+                traces_as_kuma(&mesh.labels),
             );
-            let settings_of = |mesh: &MeshSnapshot| (mesh.offline, mesh.is_closed, mesh.closes_guards, mesh.binds_labels);
+            let settings_of = |mesh: &MeshSnapshot| {
+                (
+                    mesh.offline,
+                    mesh.is_closed,
+                    mesh.closes_guards,
+                    mesh.binds_labels,
+                    mesh.traces_as_kuma,
+                )
+            };
             let has_same_labels = |old: &MeshSnapshot| settings_of(old) == settings && old.is_on_demand == is_on_demand;
             let has_same_inputs = |old: &MeshSnapshot| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
@@ -168,7 +177,13 @@ impl ZoneSnapshot {
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
-                        (next.offline, next.is_closed, next.closes_guards, next.binds_labels) = settings;
+                        (
+                            next.offline,
+                            next.is_closed,
+                            next.closes_guards,
+                            next.binds_labels,
+                            next.traces_as_kuma,
+                        ) = settings;
                         found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {

@@ -6,7 +6,10 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::{ResourceSpec, common::validate_len};
-use crate::{labels::Labels, validate::FieldViolations};
+use crate::{
+    labels::{K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, Labels, WORKLOAD_NAME},
+    validate::FieldViolations,
+};
 
 /// The Mesh label that holds the [`OfflineZonesMode`] setting.
 pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
@@ -24,12 +27,15 @@ pub const POD_PORTS: &str = "ursa.io/pod-ports";
 pub const PORT_PROTOCOLS: &str = "ursa.io/port-protocols";
 /// The value of [`PORT_PROTOCOLS`] with which a port's name gives its protocol.
 pub const BY_NAME: &str = "by-name";
+/// Label of a Mesh: `ursa`, which a new Mesh gets, or `kuma`. See [`traces_as_kuma`].
+pub const TRACE_CONVENTION: &str = "ursa.io/trace-convention";
 /// The labels that a new Mesh gets if it is written without them, with their values.
-pub const INITIAL_LABELS: [(&str, &str); 4] = [
+pub const INITIAL_LABELS: [(&str, &str); 5] = [
     (DESTINATIONS, DestinationsMode::ON_DEMAND),
     (GUARDS, "closed"),
     (PORT_PROTOCOLS, BY_NAME),
     (TOKEN_BINDING, "strict"),
+    (TRACE_CONVENTION, "ursa"),
 ];
 
 /// Adds the [`INITIAL_LABELS`] to a Mesh that is written without them. A Mesh that exists keeps its `stored` values instead.
@@ -63,6 +69,18 @@ pub fn serves_declared_ports(labels: &Labels) -> bool {
 /// [`PORT_PROTOCOLS`], it does not.
 pub fn reads_port_names(labels: &Labels) -> bool {
     labels.get(PORT_PROTOCOLS).is_some_and(|value| value == BY_NAME)
+}
+
+/// Whether a Pod's spans are named after its ServiceAccount, and Zipkin's tracer ignores the header `traceparent`. That holds for a Mesh
+/// without the label [`TRACE_CONVENTION`].
+pub fn traces_as_kuma(labels: &Labels) -> bool {
+    labels.get(TRACE_CONVENTION).is_none_or(|value| value != "ursa")
+}
+
+/// Returns `WORKLOAD.NAMESPACE` from the labels of a Pod's Dataplane, which is its name in traces unless [`traces_as_kuma`] holds.
+pub fn traced_name_of_pod(proxy: &Labels) -> Option<String> {
+    let workload = proxy.get(WORKLOAD_NAME).filter(|_| proxy.contains_key(K8S_SERVICE_ACCOUNT))?;
+    Some(format!("{workload}.{}", proxy.get(K8S_NAMESPACE)?))
 }
 
 /// Whether a Mesh is closed, which is the default of Kuma 3.0. In a closed mesh, a sidecar can call only the services that its Dataplane lists, and needs a

@@ -196,7 +196,7 @@ pub struct HttpRouteConf {
     pub filters: Option<Vec<HttpRouteFilter>>,
     /// Where the requests go. If absent or empty, they go to the service that was called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backend_refs: Option<Vec<BackendRef>>,
+    pub backend_refs: Option<Vec<HttpBackendRef>>,
     /// Maximum size of a request body. A larger request gets 413. Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_bytes: Option<u64>,
@@ -206,6 +206,11 @@ pub struct HttpRouteConf {
 }
 
 impl HttpRouteConf {
+    /// Returns the services and weights of the rule's backends, in order.
+    pub fn references(&self) -> Vec<BackendRef> {
+        self.backend_refs.iter().flatten().map(HttpBackendRef::reference).collect()
+    }
+
     /// Returns the rule's external authorization filters, in order. Each filter calls a service that must allow the request.
     pub fn external_auth(&self) -> impl Iterator<Item = &ExternalAuth> {
         self.filters.iter().flatten().filter_map(|filter| filter.external_auth.as_ref())
@@ -383,6 +388,60 @@ pub struct BackendRef {
     /// The backend's share of the requests, relative to the sum of all weights. A backend with weight 0 gets no requests.
     #[serde(default = "one")]
     pub weight: u32,
+}
+
+/// A service that receives requests of a rule. `labels` select the service; if several match, the oldest is used. `sectionName` or else `port` selects
+/// the port. If both are absent, the service must have exactly one port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HttpBackendRef {
+    /// The kind of service, such as `MeshService`.
+    pub kind: TargetKind,
+    /// Selects the service by its labels, such as `kuma.io/display-name` and `kuma.io/zone`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels: Option<Labels>,
+    /// The name of the service's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub section_name: Option<String>,
+    /// The number of the service's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u32>,
+    /// The backend's share of the requests, relative to the sum of all weights. A backend with weight 0 gets no requests.
+    #[serde(default = "one")]
+    pub weight: u32,
+    /// Changes the headers of the requests to this backend. The rule's filters apply afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_header_modifier: Option<HeaderModifier>,
+    /// Changes the headers of this backend's responses. The rule's filters apply afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response_header_modifier: Option<HeaderModifier>,
+}
+
+impl HttpBackendRef {
+    /// Returns the service and the weight, without the header modifiers.
+    pub fn reference(&self) -> BackendRef {
+        BackendRef {
+            kind: self.kind,
+            labels: self.labels.clone(),
+            section_name: self.section_name.clone(),
+            port: self.port,
+            weight: self.weight,
+        }
+    }
+}
+
+impl From<BackendRef> for HttpBackendRef {
+    fn from(backend: BackendRef) -> Self {
+        Self {
+            kind: backend.kind,
+            labels: backend.labels,
+            section_name: backend.section_name,
+            port: backend.port,
+            weight: backend.weight,
+            request_header_modifier: None,
+            response_header_modifier: None,
+        }
+    }
 }
 
 fn one() -> u32 {

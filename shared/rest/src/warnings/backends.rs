@@ -27,11 +27,11 @@ pub(super) fn about(resource: &Resource, catalog: &ResourceCatalog) -> Vec<Strin
     let items = route.to.iter().enumerate();
     let rules = items.flat_map(|(i, to)| to.rules.iter().enumerate().map(move |(j, rule)| (i, j, &rule.default)));
     let rules: Vec<(usize, usize, &HttpRouteConf)> = rules.collect();
-    let backends = || rules.iter().flat_map(|(.., conf)| backends_of(conf));
-    if backends().next().is_none() {
+    let backends = Vec::from_iter(rules.iter().flat_map(|(.., conf)| backends_of(conf)));
+    if backends.is_empty() {
         return Vec::new();
     }
-    let services = Services::of(resource, backends(), catalog);
+    let services = Services::of(resource, backends.iter(), catalog);
     let found = rules
         .iter()
         .flat_map(|(i, j, conf)| services.about_rule(&format!("spec.to[{i}].rules[{j}].default"), conf));
@@ -39,9 +39,11 @@ pub(super) fn about(resource: &Resource, catalog: &ResourceCatalog) -> Vec<Strin
 }
 
 /// Returns all backends of a rule, including mirror targets.
-fn backends_of(conf: &HttpRouteConf) -> impl Iterator<Item = &BackendRef> {
+fn backends_of(conf: &HttpRouteConf) -> impl Iterator<Item = BackendRef> {
     let mirrors = conf.filters.iter().flatten().filter_map(|filter| filter.request_mirror.as_ref());
-    conf.backend_refs.iter().flatten().chain(mirrors.map(|mirror| &mirror.backend_ref))
+    conf.references()
+        .into_iter()
+        .chain(mirrors.map(|mirror| mirror.backend_ref.clone()))
 }
 
 /// Returns the resources of `kind` whose display name is in `names`. If `names` is `None`, returns all resources of that kind in the mesh.
@@ -91,7 +93,7 @@ impl<'a> Services<'a> {
             let at = format!("{at}.filters[{k}].requestMirror.backendRef");
             found.extend(self.about_backend(&at, &mirror.backend_ref, "no request is mirrored"));
         }
-        let backends = conf.backend_refs.as_deref().unwrap_or_default();
+        let backends = conf.references();
         // Skip a rule that has no backends or that redirects, because such a rule calls no backend.
         if backends.is_empty() || filters.iter().any(|filter| filter.kind == FilterType::RequestRedirect) {
             return found;

@@ -283,18 +283,26 @@ fn format_safe(value: &str) -> Cow<'_, str> {
     }
 }
 
+/// Envoy applies a weighted cluster's header changes before those of its route. Source: Envoy, `ClusterWeight` in
+/// `config/route/v3/route_components.proto`.
+fn weighted_cluster(target: &WeightedTarget) -> ClusterWeight {
+    let headers = target.headers.as_deref().cloned().unwrap_or_default();
+    ClusterWeight {
+        name: target.cluster.clone(),
+        weight: Some(uint(target.weight)),
+        request_headers_to_add: header_options(&headers.request),
+        request_headers_to_remove: headers.request.remove,
+        response_headers_to_add: header_options(&headers.response),
+        response_headers_to_remove: headers.response.remove,
+        ..ClusterWeight::default()
+    }
+}
+
 fn action(plan: &ForwardAction) -> RouteAction {
     let clusters = match plan.targets.as_slice() {
-        [WeightedTarget { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
+        [only] if only.headers.is_none() => ClusterSpecifier::Cluster(only.cluster.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
-            clusters: many
-                .iter()
-                .map(|t| ClusterWeight {
-                    name: t.cluster.clone(),
-                    weight: Some(uint(t.weight)),
-                    ..ClusterWeight::default()
-                })
-                .collect(),
+            clusters: many.iter().map(weighted_cluster).collect(),
             ..WeightedCluster::default()
         }),
     };

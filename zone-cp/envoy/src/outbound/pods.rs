@@ -131,10 +131,7 @@ fn build_port(builder: &mut Builder<'_>, to: &DestinationPort<'_>, socket: IpAnd
     // The routes are named by the address, so that an open connection follows them when the Pod's service changes.
     let (kri, name) = (to.kri(), format!("{}{socket}", names::POD));
     let called = kri.to_string();
-    let targets = vec![WeightedTarget {
-        cluster: add_cluster(builder, to, &called, ids),
-        weight: 1,
-    }];
+    let targets = vec![WeightedTarget::only(add_cluster(builder, to, &called, ids))];
     let mut handler = if to.port.is_http_like() {
         let routes = routes(builder, to, targets);
         builder.plan.routes.insert(name.clone(), routes);

@@ -383,10 +383,7 @@ impl TcpProxy {
     pub fn to(cluster: &str) -> Self {
         Self {
             stat_prefix: cluster.into(),
-            targets: vec![WeightedTarget {
-                cluster: cluster.into(),
-                weight: 1,
-            }],
+            targets: vec![WeightedTarget::only(cluster.into())],
             idle_timeout: None,
             max_connect_attempts: None,
             back_off: None,

@@ -85,6 +85,20 @@ pub struct WeightedTarget {
     pub cluster: String,
     /// The cluster's weight. At least 1.
     pub weight: u32,
+    /// The changes to the headers of this cluster's requests and responses. Only HTTP routes have them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers: Option<Box<route::TargetHeaderEdits>>,
+}
+
+impl WeightedTarget {
+    /// Returns the target of all traffic.
+    pub fn only(cluster: String) -> Self {
+        Self {
+            cluster,
+            weight: 1,
+            headers: None,
+        }
+    }
 }
 
 /// How a text is compared.

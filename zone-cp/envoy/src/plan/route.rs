@@ -114,6 +114,13 @@ pub struct HeaderEdits {
     pub remove: Vec<String>,
 }
 
+/// The changes of headers for one of a route's weighted clusters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TargetHeaderEdits {
+    pub request: HeaderEdits,
+    pub response: HeaderEdits,
+}
+
 impl From<AddedHeaders> for HeaderEdits {
     fn from(headers: AddedHeaders) -> Self {
         let pairs = |list: Option<Vec<HeaderValue>>| list.into_iter().flatten().map(|h| (h.name, h.value)).collect();

@@ -133,10 +133,7 @@ impl<'a> ParsedMatch<'a> {
             value: format!("(?i){}(:[0-9]+)?", host.replace('.', r"\.").replace('*', ".+")),
         });
         let forward = ForwardAction {
-            targets: vec![WeightedTarget {
-                cluster: self.name.clone(),
-                weight: 1,
-            }],
+            targets: vec![WeightedTarget::only(self.name.clone())],
             // The response times of external servers are unknown, so disable the request timeout, and Envoy's idle timeout of 5 minutes.
             timeout: Some(Duration::ZERO),
             idle_timeout: Some(Duration::ZERO),

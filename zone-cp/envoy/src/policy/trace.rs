@@ -8,7 +8,10 @@ use envoy_types::{
     pb::{
         envoy::config::{
             core::v3::{HttpService, HttpUri, http_uri::HttpUpstreamType},
-            trace::v3::{DatadogConfig, OpenTelemetryConfig, ZipkinConfig, zipkin_config::CollectorEndpointVersion},
+            trace::v3::{
+                DatadogConfig, OpenTelemetryConfig, ZipkinConfig,
+                zipkin_config::{CollectorEndpointVersion, TraceContextOption},
+            },
         },
         google::protobuf::Any,
     },
@@ -19,6 +22,7 @@ use ursa_model::{
     Kind, Kri,
     kind::{
         dataplane::Dataplane,
+        mesh::traced_name_of_pod,
         mesh_http_route::IntOrString,
         mesh_trace::{SpanTag, TraceBackend, TraceBackendType, TraceConf, ZipkinApiVersion},
         telemetry::CollectorAddress,
@@ -51,6 +55,8 @@ pub(crate) struct Tracer {
     cluster: String,
     collector: Collector,
     service: String,
+    /// Whether Zipkin's tracer reads and writes the W3C header `traceparent`, besides the B3 headers.
+    uses_traceparent: bool,
     /// The tags that every span of this proxy has by default. A tag with the same name in the policy overrides the default.
     own: BTreeMap<&'static str, String>,
 }
@@ -110,10 +116,12 @@ impl Tracer {
         ];
         let is_zone_proxy = !dataplane.spec.networking.listeners.is_empty();
         let unnamed = if is_zone_proxy { resource.display_name() } else { "unknown" };
+        let of_pod = traced_name_of_pod(&resource.labels).filter(|_| !mesh.traces_as_kuma);
         Ok(Some(Self {
             cluster: format!("system_meshtrace_{name}"),
             collector,
-            service: workload.unwrap_or(unnamed).to_owned(),
+            service: of_pod.unwrap_or_else(|| workload.unwrap_or(unnamed).to_owned()),
+            uses_traceparent: !mesh.traces_as_kuma,
             own: own.into_iter().filter_map(|(tag, value)| Some((tag, value?))).collect(),
             backend,
             conf,
@@ -186,6 +194,7 @@ impl Tracer {
                     long_ids: said.is_some_and(|zipkin| zipkin.trace_id_128bit),
                     shared_context: said.is_none_or(|zipkin| zipkin.shared_span_context),
                     is_proto: said.is_some_and(|zipkin| zipkin.api_version == ZipkinApiVersion::HttpProto),
+                    uses_traceparent: self.uses_traceparent,
                 };
                 FilterExtension::new("envoy.tracers.zipkin", conf, Zipkin::encode)
             }
@@ -228,6 +237,7 @@ struct Zipkin {
     long_ids: bool,
     shared_context: bool,
     is_proto: bool,
+    uses_traceparent: bool,
 }
 
 impl Zipkin {
@@ -237,7 +247,13 @@ impl Zipkin {
         } else {
             CollectorEndpointVersion::HttpJson
         };
+        let context = if self.uses_traceparent {
+            TraceContextOption::UseB3WithW3cPropagation
+        } else {
+            TraceContextOption::UseB3
+        };
         pack_any(ZipkinConfig {
+            trace_context_option: context.into(),
             collector_cluster: self.cluster.clone(),
             collector_endpoint: self.path.clone(),
             collector_hostname: self.host.clone(),

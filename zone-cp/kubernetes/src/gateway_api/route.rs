@@ -112,7 +112,7 @@ pub(crate) struct BackendRef {
     pub(crate) target: Reference,
     pub(crate) weight: Option<u32>,
     #[serde(default)]
-    pub(crate) filters: Vec<IgnoredAny>,
+    pub(crate) filters: Vec<Filter>,
 }
 
 /// The timeouts of a rule. Zero means no limit.

@@ -237,7 +237,7 @@ impl Draft<'_> {
 fn for_connections(to: HttpRouteTo) -> tcp::TcpRouteTo {
     let rule = |rule: HttpRouteRule| tcp::TcpRouteRule {
         default: tcp::TcpRouteConf {
-            backend_refs: rule.default.backend_refs,
+            backend_refs: rule.default.backend_refs.is_some().then(|| rule.default.references()),
         },
     };
     tcp::TcpRouteTo {

@@ -31,6 +31,24 @@ pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Ba
     Ok(json!({"type": given.kind, field: settings}))
 }
 
+/// Returns a backend of a MeshHTTPRoute with the filters of a `backendRef`. Flagger's session affinity sets its cookie in this way.
+pub(super) fn add_to_backend(backend: &BackendRef, filters: &[Filter]) -> Result<Value, Invalid> {
+    let mut backend = json!(backend);
+    for filter in filters {
+        let (field, modifier) = match filter.kind.as_str() {
+            "RequestHeaderModifier" => ("requestHeaderModifier", &filter.request_header_modifier),
+            "ResponseHeaderModifier" => ("responseHeaderModifier", &filter.response_header_modifier),
+            _ => return Err(Invalid::BackendFilter(filter.kind.clone())),
+        };
+        if backend.get(field).is_some() {
+            return Err(Invalid::BackendFilter(filter.kind.clone()));
+        }
+        // Validation refuses an empty modifier.
+        backend[field] = modifier.clone().map_or_else(|| json!({}), headers);
+    }
+    Ok(backend)
+}
+
 /// Returns an error if the filter is an `ExtensionRef`. Ursa has no custom filters, so such a reference never resolves.
 pub(super) fn unknown_extension(filter: &Filter) -> Option<ConditionFailure> {
     let kind = filter.extension_ref.as_ref()?.kind.as_ref()?;

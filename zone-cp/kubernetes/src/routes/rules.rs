@@ -43,8 +43,8 @@ pub(super) enum Invalid {
     Unreadable(String),
     #[error("a filter of type {0} is not supported")]
     Filter(String),
-    #[error("filters of a backendRef are not supported: put them into the rule")]
-    BackendFilters,
+    #[error("a backendRef may have one RequestHeaderModifier and one ResponseHeaderModifier: put its filter {0} into the rule")]
+    BackendFilter(String),
     /// The violations that a mesh route with this rule would have.
     #[error("{0}")]
     Refused(String),
@@ -64,7 +64,7 @@ struct DraftActions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     filters: Vec<Value>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    backend_refs: Vec<model::BackendRef>,
+    backend_refs: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     request_timeout: Option<GoDuration>,
 }
@@ -186,20 +186,20 @@ impl Rules {
             .iter()
             .map(|filter| filters::translate(filter, &mut |named| refer(named, true)))
             .collect();
-        let weighted = |given: &BackendRef| model::BackendRef {
-            weight: given.weight.unwrap_or(1),
-            ..refer(&given.target, given.weight != Some(0))
+        let weighted = |given: &BackendRef| {
+            let backend = model::BackendRef {
+                weight: given.weight.unwrap_or(1),
+                ..refer(&given.target, given.weight != Some(0))
+            };
+            filters::add_to_backend(&backend, &given.filters)
         };
-        let backend_refs = actions.backend_refs.iter().map(weighted).collect();
+        let backend_refs = Vec::from_iter(actions.backend_refs.iter().map(weighted));
         if let Some(why) = missing.filter(|_| self.resolved.is_ok()) {
             self.resolved = Err(why);
         }
-        if actions.backend_refs.iter().any(|to| !to.filters.is_empty()) {
-            return Err(Invalid::BackendFilters);
-        }
         Ok(DraftActions {
             filters: filters?,
-            backend_refs,
+            backend_refs: backend_refs.into_iter().collect::<Result<_, _>>()?,
             request_timeout: actions.timeouts.as_ref().and_then(request_timeout),
         })
     }
@@ -249,7 +249,7 @@ pub(crate) fn backend(kind: TargetKind, labels: Option<Labels>) -> model::Backen
 /// Builds the actions of a rule that fails every request that it matches.
 pub(super) fn failure(reason: &str, status: &str) -> model::HttpRouteConf {
     model::HttpRouteConf {
-        backend_refs: Some(vec![nowhere(reason, status)]),
+        backend_refs: Some(vec![nowhere(reason, status).into()]),
         ..model::HttpRouteConf::default()
     }
 }

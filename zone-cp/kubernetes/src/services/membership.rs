@@ -30,9 +30,22 @@ impl<'a> Membership<'a> {
         let next = others.into_iter().filter(|(service, current)| {
             may_be_next_release(service, pod, || has_service) && current.is_some_and(|current| program(current) == program(pod))
         });
-        let all = selecting.into_iter().chain(next).take(MAX_SERVICES);
-        all.map(|(service, _)| (behind(&service.name_any()), "true".to_owned())).collect()
+        let released = Vec::from_iter(selecting.iter().filter_map(|(service, _)| flagger_apex(service)));
+        let names = selecting.into_iter().chain(next).map(|(service, _)| service.name_any());
+        let all = names.chain(released).take(MAX_SERVICES);
+        all.map(|name| (behind(&name), "true".to_owned())).collect()
     }
+}
+
+/// Returns `NAME` for Flagger's Services `NAME-primary` and `NAME-canary`, whose Pods take the calls to `NAME`.
+///
+/// Flagger creates both before it changes `NAME`. Source: Flagger 1.44, `Initialize` in `pkg/router/kubernetes_default.go`.
+fn flagger_apex(service: &Service) -> Option<String> {
+    let mut owners = service.owner_references().iter();
+    owners.find(|owner| owner.kind == "Canary" && owner.api_version.starts_with("flagger.app/"))?;
+    let name = service.metadata.name.as_deref()?;
+    let apex = name.strip_suffix("-primary").or_else(|| name.strip_suffix("-canary"));
+    apex.map(str::to_owned)
 }
 
 /// Whether a Pod differs from a Service's selector in one value that names no version, and declares its ports. A Pod behind another
@@ -108,6 +121,18 @@ mod tests {
         }
         let found = services_of("tier", &pod(labels("tier"), "pay", 80), &[service("admin", labels("tier"))]);
         assert_eq!(found, ["admin"]);
+    }
+
+    #[test]
+    fn service_label_is_set_on_the_pods_of_flaggers_services() {
+        let other = pod(json!({"app": "next"}), "pay", 80);
+        for name in ["pay-primary", "pay-canary"] {
+            let mut own = service(name, json!({"app": "next"}));
+            assert_eq!(services_of("color", &other, &[own.clone()]), [name], "the name alone is not enough");
+            let owner = json!([{"apiVersion": "flagger.app/v1beta1", "kind": "Canary", "name": "a", "uid": "1"}]);
+            own.metadata.owner_references = serde_json::from_value(owner).unwrap();
+            assert_eq!(services_of("color", &other, &[own]), [name, "pay"]);
+        }
     }
 
     #[test]

@@ -95,6 +95,8 @@ pub struct MeshSnapshot {
     pub is_closed: bool,
     /// Whether a port that cannot run its guards refuses every connection ([`ursa_model::kind::mesh::closes_guards`]).
     pub closes_guards: bool,
+    /// Whether spans have Kuma's names and headers ([`ursa_model::kind::mesh::traces_as_kuma`]).
+    pub traces_as_kuma: bool,
     /// Whether a token must name each label that its proxy's SPIFFE ID depends on ([`ursa_model::kind::mesh::binds_labels`]).
     pub binds_labels: bool,
     /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their

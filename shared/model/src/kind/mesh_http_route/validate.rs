@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, net::IpAddr};
 use serde_json::Value;
 
 use super::{
-    BackendRef, FilterType, HeaderMatch, HeaderMatchType, HeaderModifier, HttpRouteConf, HttpRouteFilter, HttpRouteMatch, MeshHTTPRoute,
-    PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType,
+    BackendRef, FilterType, HeaderMatch, HeaderMatchType, HeaderModifier, HttpBackendRef, HttpRouteConf, HttpRouteFilter, HttpRouteMatch,
+    MeshHTTPRoute, PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType,
 };
 use crate::{
     header_format::{self, HeaderValueSyntax},
@@ -133,6 +133,18 @@ impl BackendRef {
             }
             None => {}
             Some(port) => validate_port(&format!("{at}.port"), port, out),
+        }
+    }
+}
+
+impl HttpBackendRef {
+    fn validate(&self, at: &str, at_gateway: bool, out: &mut FieldViolations) {
+        self.reference().validate(at, at_gateway, out);
+        if let Some(modifier) = &self.request_header_modifier {
+            modifier.validate(&format!("{at}.requestHeaderModifier"), out);
+        }
+        if let Some(modifier) = &self.response_header_modifier {
+            modifier.validate(&format!("{at}.responseHeaderModifier"), out);
         }
     }
 }

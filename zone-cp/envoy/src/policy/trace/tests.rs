@@ -5,7 +5,7 @@ use ursa_policy::PolicyIndex;
 use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
-    super::testing::{frontend, matched, policies},
+    super::testing::{dataplane, frontend, matched, policies},
     *,
 };
 use crate::plan::{
@@ -101,6 +101,27 @@ fn datadog_split_service_appends_direction_and_destination() {
         "frontend_OUTBOUND_backend"
     );
     assert_eq!(service(ListenerDirection::Unspecified, "a"), "frontend");
+}
+
+#[test]
+fn spans_of_a_pod_have_its_workload_and_namespace_unless_the_mesh_traces_as_kuma() {
+    let datadog = json!({"type": "Datadog", "datadog": {"url": "http://d.test:8126"}});
+    let traced = policies(Kind::MeshTrace, [("t", json!({"default": {"backends": [datadog]}}))]);
+    let of_pod = [
+        (labels::WORKLOAD, "default"),
+        (labels::WORKLOAD_NAME, "pay"),
+        (labels::K8S_NAMESPACE, "shop"),
+        (labels::K8S_SERVICE_ACCOUNT, "default"),
+    ];
+    let name = |own: &[(&str, &str)], traces_as_kuma| {
+        let (mesh, proxy) = (
+            MeshSnapshot { traces_as_kuma, ..mesh() },
+            dataplane(own, json!({"address": "10.0.0.1"})),
+        );
+        Tracer::of(&matched(&traced), &mesh, &proxy).unwrap().unwrap().service
+    };
+    assert_eq!([name(&of_pod, false), name(&of_pod, true)], ["pay.shop", "default"]);
+    assert_eq!(name(&of_pod[..3], false), "default", "a machine cannot choose its name");
 }
 
 #[test]

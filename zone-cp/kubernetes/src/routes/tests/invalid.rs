@@ -23,6 +23,22 @@ fn leads(path: &str, to: &str) -> (String, String) {
     (path.to_owned(), to.to_owned())
 }
 
+/// The filter of Flagger's session affinity. Source: Flagger 1.44, `getSessionAffinityRouteRules` in `pkg/router/gateway_api.go`.
+fn set_cookie() -> Value {
+    json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "Set-Cookie", "value": "a=b; Max-Age=9"}]}})
+}
+
+#[test]
+fn header_modifier_of_a_backend_stays_with_that_backend() {
+    let backends = json!([{"name": "web", "port": 80}, {"name": "next", "port": 80, "filters": [set_cookie()]}]);
+    let made = read(&with_rules(json!([rule("/", json!({"backendRefs": backends}))])), &[]);
+    let backends = &made.policies[0].spec["to"][0]["rules"][0]["default"]["backendRefs"];
+    assert_eq!(
+        [0, 1].map(|index| backends[index]["responseHeaderModifier"].clone()),
+        [Value::Null, json!({"add": [{"name": "set-cookie", "value": "a=b; Max-Age=9"}]})]
+    );
+}
+
 #[test]
 fn invalid_rule_answers_500_and_the_others_work() {
     let set_host = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "Host", "value": "a"}]}});
@@ -38,6 +54,9 @@ fn invalid_rule_answers_500_and_the_others_work() {
         json!({"matches": [{"path": {"value": "/b"}, "headers": [{"name": "X-Role", "value": "guest", "invert": true}]}]}),
         json!({"backendRefs": [{"name": "next", "port": "http"}]}),
         json!({"backendRefs": [{"name": "next", "port": 80, "filters": [{"type": "RequestHeaderModifier"}]}]}),
+        json!({"backendRefs": [{"name": "next", "port": 80, "filters": [set_host]}]}),
+        json!({"backendRefs": [{"name": "next", "port": 80, "filters": [set_cookie(), set_cookie()]}]}),
+        json!({"backendRefs": [{"name": "next", "port": 80, "filters": [{"type": "URLRewrite", "urlRewrite": {"hostname": "a"}}]}]}),
         json!({"backendRefs": [{"name": "next", "port": 80, "weight": -1}]}),
     ] {
         let route = with_rules(json!([rule("/a", json!({})), rule("/b", invalid.clone())]));

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
+use ursa_model::kind::mesh::{traced_name_of_pod, traces_as_kuma};
 use ursa_model::{Kind, Kri, ResourceKey, kind::mesh::DestinationsMode, labels, on_demand};
 use ursa_state::StoreView;
 use ursa_zone_world::proxy::{PROXY, ProxyId};
@@ -251,11 +252,12 @@ pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered
     // A watchdog wakes each thread twice within its shortest timeout, which is 200 ms by default. It only counts stalls. Source: Envoy,
     // `source/server/guarddog_impl.cc`.
     let watchdog = json!({"miss_timeout": "10s", "megamiss_timeout": "10s"});
+    let view = bootstrap.registrar.view();
     let mut config = json!({
         "watchdogs": {"main_thread_watchdog": watchdog, "worker_watchdog": watchdog},
         "node": {
             "id": proxy.to_string(),
-            "cluster": registered.labels.get(labels::WORKLOAD).map_or("unknown", String::as_str),
+            "cluster": own_service(&view, registered),
             "metadata": node_metadata(request, registered, &socket),
         },
         "admin": {"address": {"pipe": {"path": socket, "mode": 0o600}}},
@@ -298,7 +300,6 @@ pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered
         config["admin"]["ignore_global_conn_limit"] = true.into();
         config["overload_manager"] = manager;
     }
-    let view = bootstrap.registrar.view();
     let is_on_demand = is_on_demand(&view, request, registered);
     if request
         .features
@@ -335,6 +336,14 @@ pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered
         None => {}
     }
     config
+}
+
+/// Returns the `cluster` of Envoy's node, which names the proxy in Zipkin's spans and in access logs.
+fn own_service(view: &StoreView, registered: &RegisteredDataplane) -> String {
+    let mesh = ResourceKey::mesh_itself(&registered.proxy.mesh).ok().and_then(|key| view.get(&key));
+    let of_pod = traced_name_of_pod(&registered.labels).filter(|_| mesh.is_some_and(|mesh| !traces_as_kuma(&mesh.labels)));
+    let name = of_pod.or_else(|| registered.labels.get(labels::WORKLOAD).cloned());
+    name.unwrap_or_else(|| "unknown".to_owned())
 }
 
 /// Whether a proxy gets its destinations on demand. The mesh must enable this mode, the sidecar must support it, and the proxy must have
