@@ -41,6 +41,10 @@ metadata:
   annotations:
     checksum/settings: {{ include "settings" . | sha256sum | quote }}
     kubectl.kubernetes.io/default-container: global-cp
+    {{- if not .Values.monitoring.podMonitor.enabled }}
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "5680"
+    {{- end }}
 spec:
   serviceAccountName: {{ include "set" . }}
   # Only the helpers get a token, below.

@@ -51,6 +51,10 @@ metadata:
     app.kubernetes.io/component: control-plane
   annotations:
     checksum/settings: {{ include "settings" . | sha256sum | quote }}
+    {{- if not .Values.monitoring.podMonitor.enabled }}
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "5680"
+    {{- end }}
 spec:
   serviceAccountName: {{ include "name" . }}
   terminationGracePeriodSeconds: 35
