@@ -1,6 +1,6 @@
 # Tests of the whole system: in test clusters, on test machines, and beside a demo.
 
-test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"; only if named: nodes global-objects canary multi-cluster-services upgrade-command; CHECKS=zone TEST=name KEEP=1 runs one test, and keeps the cluster
+test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"; only if named: nodes global-objects multi-cluster-services upgrade-command; CHECKS=zone TEST=name KEEP=1 runs one test, and keeps the cluster
 	@$(BED)/build.sh
 	@$(if $(KUBERNETES),$(BED)/older.sh)
 	@$(if $(filter multi-cluster-services,$(CHECKS)),.ci/prerequisites conformance)
@@ -29,6 +29,20 @@ endif
 ifneq ($(TEST),application)
 	@TRAEFIK_BIN=$< $(MAKE) --no-print-directory test-kubernetes CHECKS=first-hour
 endif
+
+# Argo CD 3.4 cannot run Helm 4.
+ARGO_CD := $(abspath $(TARGET))/argo-cd
+$(ARGO_CD)/bin/argocd:
+	@micromamba create --quiet --yes --prefix $(ARGO_CD) --override-channels --channel conda-forge argocd-cli=3.4.3 kubernetes-helm=3.19.0
+
+test-ecosystem: $(NEIGHBOURS)/bin/traefik ## test: the real Flagger, Argo Rollouts and OpenTelemetry Collector in two clusters, by the manual; needs micromamba
+	@.ci/prerequisites first-hour
+	$(unless_given)$(CARGO) build --locked --bin ursactl
+	@TRAEFIK_BIN=$< PROMETHEUS_BIN=$(NEIGHBOURS)/bin/prometheus $(MAKE) --no-print-directory test-kubernetes CHECKS=ecosystem
+
+test-argo-cd: $(ARGO_CD)/bin/argocd ## test: a real Argo CD installs both charts and policies in a test cluster; needs micromamba
+	@.ci/prerequisites first-hour
+	@ARGO_CD_BIN=$(<D) $(MAKE) --no-print-directory test-kubernetes CHECKS=argo-cd
 
 test-migration-cluster: ## test: a cluster moves from a real Kuma 2 under calls, by the guide | KUMA=/path/to/kuma-cp; MESH_SERVICES=Exclusive
 ifeq ($(KUMA),)

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # The commands of first_hour_application.rs. They run in the folder WORK, whose folder `git` has the manifests that Flux applies.
+MANIFESTS=$REPOSITORY/chaos-tests/cluster/first-hour
 shop() { kubectl -n shop "$@"; }
 lab() { kubectl -n lab "$@"; }
 others() { kubectl -n others "$@"; }

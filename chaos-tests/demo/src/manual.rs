@@ -32,6 +32,7 @@ const TEST_BED_PAGES: &[&str] = &[
     "run-pods-without-net-admin",
     "expose-services-in-kubernetes",
     "scale-to-zero",
+    "automate-a-canary",
 ];
 /// Time limit for the commands of a page.
 const LONGEST: Duration = Duration::from_secs(120);

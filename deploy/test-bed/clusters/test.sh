@@ -5,10 +5,10 @@
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, chaos and cluster-tests among them; what build.sh made. CHECKS="zone zones" leaves out the others.
-#        The checks cert-manager, nodes, production, first-hour, application, migration, global-objects, canary, multi-cluster-services, upgrade and
-#        upgrade-command run only if named.
-#        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager, nodes, application and migration in cluster N,
-#        global and docs in the next one, and production, first-hour and upgrade-command in both.
+#        The checks cert-manager, nodes, production, first-hour, application, migration, global-objects, ecosystem, argo-cd, multi-cluster-services,
+#        upgrade and upgrade-command run only if named.
+#        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager, nodes, application, argo-cd and migration in cluster N,
+#        global and docs in the next one, and production, first-hour, ecosystem and upgrade-command in both.
 #        LONG=1 adds the faults under writes to the check global, and lets cni start 20 Pods at once instead of 8.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  it starts the clusters that the checks need. Those that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was
@@ -30,11 +30,11 @@ clusters=() started=() imports=()
 for check in $CHECKS; do
   case $check in
     cni) clusters+=("$cni_cluster") ;;
-    zone | cert-manager | application | migration) clusters+=("$CLUSTER") ;;
+    zone | cert-manager | application | argo-cd | migration) clusters+=("$CLUSTER") ;;
     nodes) clusters+=("$CLUSTER") && export NODES=2 ;;
     global | docs) clusters+=("$next") ;;
-    production | first-hour | upgrade-command) clusters+=("$CLUSTER" "$next") ;;
-    zones | global-objects | canary | multi-cluster-services | upgrade) clusters+=(1 2) ;;
+    production | first-hour | ecosystem | upgrade-command) clusters+=("$CLUSTER" "$next") ;;
+    zones | global-objects | multi-cluster-services | upgrade) clusters+=(1 2) ;;
     *) die "CHECKS names '$check', which is no check" ;;
   esac
 done
@@ -118,6 +118,11 @@ application() {
   "$HERE/../shop/image.sh" "$CLUSTER" "$out/shop" && go_for_tests -C "$HERE/../flux" build -o "$(realpath "$out")/flux-apply" . &&
     FLUX_APPLY=$(realpath "$out/flux-apply") follow_manual first_hour_application east
 }
+ecosystem() {
+  "$HERE/../shop/image.sh" "$CLUSTER" "$out/shop" && "$HERE/in.sh" "$next" ctr images import "$out/shop/shop.tar" >/dev/null &&
+    "$HERE/../ecosystem/tools.sh" "$out/tools" "$CLUSTER" "$next" && TOOLS=$(realpath "$out/tools") follow_manual ecosystem east west
+}
+argo-cd() { "$HERE/../ecosystem/tools.sh" "$out/tools" && TOOLS=$(realpath "$out/tools") follow_manual argo_cd east; }
 migration() { "$HERE/kuma-images.sh" "$CLUSTER" "$KUMA" "$envoy" "$out/kuma" && PATH=$(realpath "$(dirname "$KUMA")"):$PATH follow_manual migration east; }
 # The images also get the names of this release and of the one before it, in a registry of their own.
 upgrade-command() {
@@ -135,7 +140,6 @@ upgrade-command() {
 in_both() { KEEP=${KEEP:-$([ ${#started[@]} != ${#clusters[@]} ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$@"; }
 zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
 global-objects() { in_both "$charts/check-global-objects.sh" "$out/global-objects"; }
-canary() { in_both "$charts/check-canary.sh" "$out/canary"; }
 upgrade() { "$HERE/last-release.sh" "$envoy" "$out/last-release" && PROGRAMS=$programs in_both "$charts/check-upgrade.sh" "$out/upgrade"; }
 multi-cluster-services() {
   # The check runs in a network that reaches no module proxy.
@@ -161,6 +165,6 @@ cni_in() { [ "$1" != "$cni_cluster" ] || echo cni; }
 chosen global docs $(cni_in "$next") &
 chosen zone $(cni_in "$CLUSTER") cert-manager nodes &
 wait
-chosen migration application first-hour upgrade-command production zones global-objects canary multi-cluster-services upgrade &
+chosen migration application argo-cd ecosystem first-hour upgrade-command production zones global-objects multi-cluster-services upgrade &
 wait
 tail -qn 1 "$out"/*.log | awk '{ passed += $1; failed += $3 } END { printf "\n%d passed, %d failed\n", passed, failed; exit passed == 0 || failed > 0 }'

@@ -68,7 +68,7 @@ func httpClient(address string) client {
 func grpcClient(address string) (client, error) {
 	connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	return func(ctx context.Context) (string, error) {
-		response, err := pb.NewHealthClient(connection).Check(ctx, &pb.HealthCheckRequest{})
+		response, err := pb.NewHealthClient(connection).Check(ctx, &pb.HealthCheckRequest{Service: grpcService})
 		return response.GetStatus().String(), err
 	}, err
 }

@@ -5,7 +5,8 @@
 //	shop call URL...            calls each URL once
 //	shop visit NAME=URL...      keeps calling each URL, and serves the results at 8080
 //
-// A URL has the scheme http, grpc, redis or greeting.
+// A URL has the scheme http, grpc, redis or greeting. With RELEASE=failing or RELEASE=slow, a server is a bad release. With
+// OTEL_EXPORTER_OTLP_ENDPOINT, it traces its HTTP requests.
 package main
 
 import (

@@ -16,8 +16,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health"
 	pb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -25,7 +27,32 @@ const (
 	shutdownDelay = 6 * time.Second
 	// While this file exists, each POST gets status 500. The Pod stays ready.
 	outageFile = "/tmp/outage"
+	// The service that gRPC clients ask about. Kubernetes' probes name none.
+	grpcService = "shop"
 )
+
+// misbehave fails or delays a call, if the server is a bad release.
+func misbehave() error {
+	switch os.Getenv("RELEASE") {
+	case "failing":
+		return errors.New("the bad release has failed")
+	case "slow":
+		time.Sleep(time.Second)
+	}
+	return nil
+}
+
+// A healthServer passes its probes even if it is a bad release.
+type healthServer struct{ *health.Server }
+
+func (s healthServer) Check(ctx context.Context, request *pb.HealthCheckRequest) (*pb.HealthCheckResponse, error) {
+	if request.Service == grpcService {
+		if err := misbehave(); err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
+		}
+	}
+	return s.Server.Check(ctx, &pb.HealthCheckRequest{})
+}
 
 // stopAfterSigterm waits for SIGTERM and the shutdown delay, and then runs all functions at once.
 func stopAfterSigterm(stops ...func()) {
@@ -64,6 +91,8 @@ func serve(routes []string) error {
 			io.Copy(io.Discard, r.Body)
 			if _, err := os.Stat(outageFile); err == nil {
 				http.Error(w, "outage", http.StatusInternalServerError)
+			} else if err := misbehave(); err != nil {
+				http.Error(w, err.Error(), http.StatusInternalServerError)
 			} else if response, err := call(r.Context()); err != nil {
 				http.Error(w, host+": "+err.Error(), http.StatusBadGateway)
 			} else {
@@ -79,8 +108,12 @@ func serve(routes []string) error {
 	if err != nil {
 		return err
 	}
-	httpServer, grpcServer := &http.Server{Addr: ":8080"}, grpc.NewServer()
-	pb.RegisterHealthServer(grpcServer, health.NewServer())
+	handler, err := traced(http.DefaultServeMux)
+	if err != nil {
+		return err
+	}
+	httpServer, grpcServer := &http.Server{Addr: ":8080", Handler: handler}, grpc.NewServer()
+	pb.RegisterHealthServer(grpcServer, healthServer{health.NewServer()})
 	go func() { exitIfFailed(httpServer.ListenAndServe()) }()
 	go func() { exitIfFailed(grpcServer.Serve(grpcListener)) }()
 	go func() { exitIfFailed(greet(greetings, host)) }()

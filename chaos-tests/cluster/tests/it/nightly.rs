@@ -1,4 +1,6 @@
 //! Tests that take minutes, or need a special cluster. `make nightly` runs them.
+mod argo_cd;
+mod ecosystem;
 mod first_hour;
 mod first_hour_application;
 mod migration;
@@ -7,6 +9,7 @@ mod production;
 mod refusals;
 mod reports;
 mod services;
+mod steps;
 mod two_nodes;
 mod upgrade_command;
 mod upgrades;

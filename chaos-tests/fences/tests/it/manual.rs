@@ -7,7 +7,7 @@ use super::{NONE, Text, named_outside, root};
 /// The folders whose pages people read from top to bottom. In the other pages they look things up.
 const INTRODUCTORY: [&str; 2] = ["docs/start", "docs/guides"];
 /// Maximum number of words in those folders, with their tables and examples. Raise it only by the length of a new guide.
-const MAX_WORDS: usize = 22_305;
+const MAX_WORDS: usize = 22_830;
 /// Maximum number of gains that the changelog lists for one version.
 const MAX_GAINS: usize = 10;
 const CONTENTS: &str = "docs/SUMMARY.md";

@@ -60,6 +60,13 @@ pub fn read(path: &str) -> String {
     fs::read_to_string(format!("{}/{path}", setting("REPOSITORY", "."))).unwrap()
 }
 
+/// Returns the code blocks of a page that have this language.
+pub fn code_blocks(path: &str, language: &str) -> Vec<String> {
+    let (page, start) = (read(path), format!("```{language}\n"));
+    let blocks = page.split(&start).skip(1).filter_map(|rest| rest.split("```").next());
+    blocks.map(str::to_owned).collect()
+}
+
 async fn start_ingress_controller() {
     let owner = shell("east get namespace shop -o jsonpath={.metadata.uid}").run().await;
     let mut objects = read("chaos-tests/cluster/neighbours/traefik.yaml");
@@ -132,9 +139,8 @@ async fn deny_at_an_undeclared_port() {
 #[tokio::test]
 #[ignore = "needs two clusters: make test-first-hour"]
 async fn four_command_quickstart_builds_a_mesh_without_failed_calls() {
-    let page = read("docs/start/clusters.md");
-    let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let lines = Vec::from_iter(blocks.flat_map(str::lines));
+    let blocks = code_blocks("docs/start/clusters.md", "sh");
+    let lines = Vec::from_iter(blocks.iter().flat_map(|block| block.lines()));
     let [in_east, in_west, install, add, call, allow, lock, uninstall] = lines[..] else {
         panic!("the page must not need more commands: {lines:#?}")
     };

@@ -2,9 +2,7 @@
 //!
 //! `chaos-tests/cluster/first-hour` has the manifests and the shell functions. The Pod `visitor` keeps calling each service through Traefik
 //! and `frontend`. Flux's library applies the manifests again after each step. Only the callers' own results count.
-mod steps;
-
-use steps::{AllowedCallFailures, CommandSteps};
+use super::steps::{AllowedCallFailures, CommandSteps};
 
 /// The routes of `frontend`. Each calls one service.
 const ROUTES: [&str; 6] = ["cart", "pay", "redis", "files", "files-443", "mail"];
@@ -172,7 +170,7 @@ async fn uninstall(steps: &CommandSteps) {
 #[tokio::test]
 #[ignore = "needs an empty cluster: make test-first-hour TEST=application"]
 async fn ordinary_application_survives_the_four_command_quickstart() {
-    let steps = &CommandSteps::default();
+    let steps = &CommandSteps::new("first-hour/functions.sh");
     start_application(steps).await;
     tokio::join!(
         steps.require("ursactl install east"),

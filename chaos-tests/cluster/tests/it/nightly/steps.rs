@@ -12,7 +12,6 @@ use ursa_test_kit::patience;
 
 use crate::nightly::first_hour::shell;
 
-const FUNCTIONS: &str = "MANIFESTS=$REPOSITORY/chaos-tests/cluster/first-hour; source \"$MANIFESTS/functions.sh\"";
 /// The longest command, `ursactl add`, restarts nine Pods one after the other.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -27,6 +26,8 @@ pub enum AllowedCallFailures {
     TcpClose,
     /// The test makes `cart` fail.
     CartOutage,
+    /// A failing release of `cart` and of `pay` gets calls. Another zone calls only that of `pay`.
+    FailingRelease,
 }
 
 impl AllowedCallFailures {
@@ -35,14 +36,16 @@ impl AllowedCallFailures {
             (Self::RedisRestart, "redis") | (Self::CartOutage, "redis" | "cart") => tally["outages"] == 1,
             // Each of the two Pods of `frontend` has one connection for these calls.
             (Self::TcpClose, "redis" | "files" | "files-443") => tally["failed"].as_u64().is_some_and(|failed| failed <= 2),
+            (Self::FailingRelease, "cart" | "pay" | "remote-pay") => true,
             _ => false,
         }
     }
 }
 
 /// The commands of one test, and their failed expectations.
-#[derive(Default)]
 pub struct CommandSteps {
+    /// The file with the commands' shell functions, below `chaos-tests/cluster`.
+    functions: &'static str,
     failures: RefCell<Vec<String>>,
 }
 
@@ -53,8 +56,8 @@ struct Attempt {
 }
 
 impl Attempt {
-    async fn of(script: &str) -> Self {
-        let command = shell(&format!("{FUNCTIONS}\n{script}"));
+    async fn of(functions: &str, script: &str) -> Self {
+        let command = shell(&format!("source \"$REPOSITORY/chaos-tests/cluster/{functions}\"\n{script}"));
         let (succeeded, output) = match timeout(patience::scaled(COMMAND_TIMEOUT), command.output()).await {
             Ok(Ok(output)) => (true, output.stdout),
             Ok(Err(CommandFailure(output))) => (false, output + "\n"),
@@ -75,6 +78,11 @@ impl Attempt {
 }
 
 impl CommandSteps {
+    pub fn new(functions: &'static str) -> Self {
+        let failures = RefCell::default();
+        Self { functions, failures }
+    }
+
     /// Records a failure unless `holds` is true.
     pub fn expect(&self, holds: bool, failure: impl Display) {
         if !holds {
@@ -107,10 +115,10 @@ impl CommandSteps {
 
     async fn judge(&self, script: &str, must_succeed: bool, retry_for: Duration) -> Attempt {
         let begun = Instant::now();
-        let mut attempt = Attempt::of(script).await;
+        let mut attempt = Attempt::of(self.functions, script).await;
         while attempt.fault(script, must_succeed).is_some() && begun.elapsed() < retry_for {
             sleep(RETRY_PAUSE).await;
-            attempt = Attempt::of(script).await;
+            attempt = Attempt::of(self.functions, script).await;
         }
         println!("$ {script}\n{}({:.0?})", attempt.output, begun.elapsed());
         if let Some(fault) = attempt.fault(script, must_succeed) {
@@ -121,7 +129,7 @@ impl CommandSteps {
 
     /// Judges the calls of a Pod since its last report, and returns a tally for each target. The last call of each must have succeeded.
     pub async fn calls(&self, caller: &str, step: &str, excused: AllowedCallFailures) -> Map<String, Value> {
-        let report = Attempt::of(&format!("report {caller}")).await.output;
+        let report = Attempt::of(self.functions, &format!("report {caller}")).await.output;
         let tallies: Map<String, Value> = serde_json::from_str(&report).unwrap_or_default();
         self.expect(!tallies.is_empty(), format!("{step}: {caller} has no report: {report}"));
         let counts = tallies

@@ -1,0 +1,36 @@
+//! A real Argo CD installs both charts and some policies in one empty cluster, with the health check of `docs/reference/kubernetes.md`.
+//!
+//! Its controller and repository server run outside of the cluster. `chaos-tests/cluster/ecosystem/argo-cd.sh` has the functions.
+use super::first_hour::code_blocks;
+use super::steps::CommandSteps;
+
+/// Ends the processes of Argo CD, also if the test panics.
+struct ArgoCdProcesses;
+
+impl Drop for ArgoCdProcesses {
+    fn drop(&mut self) {
+        let _ = std::process::Command::new("bash")
+            .args(["-c", "xargs kill <\"$WORK/pids\""])
+            .status();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an empty cluster: make test-argo-cd"]
+async fn charts_stay_synced_and_health_follows_the_conditions() {
+    let (steps, _processes) = (CommandSteps::new("ecosystem/argo-cd.sh"), ArgoCdProcesses);
+    let blocks = code_blocks("docs/reference/kubernetes.md", "bash");
+    let health_check = blocks.iter().find(|block| block.contains("argocd-cm")).unwrap();
+    steps.require("start_argo_cd").await;
+    steps.require(health_check).await;
+
+    steps.require("install_global; becomes global Synced Healthy").await;
+    steps.require("install_zone; becomes zone Synced Healthy").await;
+    steps.require("install_policies; becomes policies Synced Healthy").await;
+    steps.run("stays_synced global zone policies").await;
+
+    steps.run("commit_denial_of_a_missing_mesh; becomes policies Synced Degraded").await;
+    steps.run("scale_zone 0; revert; becomes policies Synced Progressing").await;
+    steps.run("scale_zone 2; becomes policies Synced Healthy").await;
+    steps.assert_all_held();
+}
