@@ -9,7 +9,6 @@ mod production;
 mod refusals;
 mod reports;
 mod services;
-mod steps;
 mod two_nodes;
 mod upgrade_command;
 mod upgrades;

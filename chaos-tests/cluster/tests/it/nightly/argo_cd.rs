@@ -2,7 +2,7 @@
 //!
 //! Its controller and repository server run outside of the cluster. `chaos-tests/cluster/ecosystem/argo-cd.sh` has the functions.
 use super::first_hour::code_blocks;
-use super::steps::CommandSteps;
+use super::first_hour::steps::CommandSteps;
 
 /// Ends the processes of Argo CD, also if the test panics.
 struct ArgoCdProcesses;

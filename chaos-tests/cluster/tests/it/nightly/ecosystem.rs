@@ -3,7 +3,7 @@
 //! A part of the ordinary application of `chaos-tests/cluster/first-hour` runs in east, in a namespace that is locked before the tools come.
 //! The Pod `visitor` keeps calling it through Traefik, and the Pod `remote` from west. `chaos-tests/cluster/ecosystem` has the functions.
 use super::first_hour::code_blocks;
-use super::steps::{AllowedCallFailures, CommandSteps};
+use super::first_hour::steps::{AllowedCallFailures, CommandSteps};
 
 /// The spans of one request, from the gateway in east to the application in west. Each is the parent of the next.
 const TRACE: &str = "edge-ursa.shop in east > frontend.shop in east > frontend.shop > frontend.shop > frontend.shop in east > \

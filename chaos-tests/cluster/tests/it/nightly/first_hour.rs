@@ -1,6 +1,8 @@
 //! Runs the commands of `docs/start/clusters.md` in two empty clusters, while a Traefik without a sidecar calls the example.
 //!
 //! `make test-first-hour` provides kubectl's contexts `east` and `west`, the folder `WORK`, and the platform's `VALUES` and `ZONE_VALUES`.
+pub mod steps;
+
 use std::fs;
 use std::net::SocketAddr;
 

@@ -2,7 +2,7 @@
 //!
 //! `chaos-tests/cluster/first-hour` has the manifests and the shell functions. The Pod `visitor` keeps calling each service through Traefik
 //! and `frontend`. Flux's library applies the manifests again after each step. Only the callers' own results count.
-use super::steps::{AllowedCallFailures, CommandSteps};
+use super::first_hour::steps::{AllowedCallFailures, CommandSteps};
 
 /// The routes of `frontend`. Each calls one service.
 const ROUTES: [&str; 6] = ["cart", "pay", "redis", "files", "files-443", "mail"];

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use ursa_test_kit::cluster::CommandFailure;
 use ursa_test_kit::patience;
 
-use crate::nightly::first_hour::shell;
+use super::shell;
 
 /// The longest command, `ursactl add`, restarts nine Pods one after the other.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
