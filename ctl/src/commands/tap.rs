@@ -8,6 +8,7 @@ use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 use ursa_model::Timestamp;
 use ursa_runtime::lease::Deadline;
+use ursa_traffic::edge::split_name;
 use ursa_traffic::tap::{CallResult, TapUpdate, TappedCall};
 
 use crate::access::MeshArgs;
@@ -17,7 +18,7 @@ use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
 pub struct TapArgs {
-    /// The called service: NAME, or NAME.NAMESPACE
+    /// The called service: [ZONE/]NAME[.NAMESPACE][:PORT]. The tap shows all its zones and ports
     #[arg(value_name = "SERVICE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
     #[command(flatten)]
@@ -58,6 +59,10 @@ pub(super) fn watch(
     mut show: impl FnMut(TapUpdate) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let (mut client, mesh) = place.open()?;
+    let [zone, service, port] = split_name(service);
+    if !(zone.is_empty() && port.is_empty()) {
+        note(&line(&format!("A tap shows the calls to all zones and ports of {service}.")));
+    }
     let mut path = format!(
         "/meshes/{}/_tap/{}?follow=true&failed={}{more}",
         part(&mesh),

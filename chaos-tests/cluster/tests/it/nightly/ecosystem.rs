@@ -35,6 +35,7 @@ async fn inspect_canary(steps: &CommandSteps) {
     steps.run("cookie_keeps_the_canary # expect: 10 of 10").await;
     steps.eventually("ursactl traffic cart-canary.shop # expect: frontend.shop").await;
     steps.run("ursactl traffic east/pay.shop:grpc # expect: remote.shop").await;
+    steps.run("ursactl tap pay.shop:grpc --limit 1 --for 30s # expect: in east").await;
     steps.run("ursactl traffic frontend.shop # expect: cart-primary.shop").await;
     steps.refused("ursactl traffic pay.shpo # expect: Did you mean pay.shop?").await;
     steps.run("query_of_keda # expect: calls a second").await;
