@@ -1,6 +1,6 @@
 //! Reports machines whose clock is wrong. Their proxies reject new certificates, or accept expired ones. A sidecar sends its clock with each request.
 
-use std::{collections::HashMap, net::IpAddr, sync::Arc};
+use std::{collections::HashSet, net::SocketAddr, sync::Arc};
 
 use axum::{
     extract::{Request, State},
@@ -15,28 +15,27 @@ use ursa_runtime::{
 };
 use ursa_state::events::{EventDetails, EventReason, EventRecorder, EventSubject, NewEvent};
 
-/// How long a machine's clock must seem behind, in milliseconds. The requests that an outage has delayed arrive within less time.
-const MIN_LAG_MS: u64 = 1_000;
-/// With more lagging machines than this, all are judged anew.
-const MAX_LAGGING_MACHINES: usize = 100_000;
+/// With more lagging connections than this, all are judged anew. Nothing else removes one that has closed.
+const MAX_LAGGING_CONNECTIONS: usize = 100_000;
 
-/// The machines whose last request was dated in the past, each with the time of the first such request.
+/// The connections whose last request was dated in the past.
 #[derive(Default)]
-struct LaggingMachines(HashMap<IpAddr, u64>);
+struct LaggingConnections(HashSet<SocketAddr>);
 
-impl LaggingMachines {
-    /// Judges a request that `machine` has dated `sent`. A delay looks like a clock that is behind, so one old date proves nothing.
-    fn skew(&mut self, machine: IpAddr, sent: u64, received: u64) -> Option<ClockSkew> {
+impl LaggingConnections {
+    /// Judges a request that its sender has dated `sent`. A request that an outage has delayed looks like a clock that is behind. So the
+    /// connection's next request must agree, which a sidecar sends only after the response.
+    fn skew(&mut self, peer: SocketAddr, sent: u64, received: u64) -> Option<ClockSkew> {
         let skew = ClockSkew::of_peer(sent, received, received);
         if skew.is_none() || sent > received {
-            self.0.remove(&machine);
+            self.0.remove(&peer);
             return skew;
         }
-        if self.0.len() > MAX_LAGGING_MACHINES {
+        if self.0.len() > MAX_LAGGING_CONNECTIONS {
             self.0.clear();
         }
-        let since = *self.0.entry(machine).or_insert(received);
-        skew.filter(|_| received.saturating_sub(since) >= MIN_LAG_MS)
+        let is_first = self.0.insert(peer);
+        skew.filter(|_| !is_first)
     }
 }
 
@@ -47,7 +46,7 @@ pub(crate) struct Clocks {
     events: EventRecorder,
     /// Allows one event a minute for each machine.
     reported: Arc<LogThrottle>,
-    lagging: Arc<Mutex<LaggingMachines>>,
+    lagging: Arc<Mutex<LaggingConnections>>,
 }
 
 impl Clocks {
@@ -69,10 +68,11 @@ pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next
         .get(clock::HEADER)
         .and_then(|value| value.to_str().ok()?.parse().ok());
     let now = clock::now_ms();
-    let machine = request.extensions().get::<ConnectionInfo>().map(|peer| peer.addr.ip());
+    let peer = request.extensions().get::<ConnectionInfo>().map(|peer| peer.addr);
     let response = next.run(request).await;
-    if let (Some(theirs), Some(machine), true) = (theirs, machine, response.status().is_success())
-        && let Some(error) = clocks.lagging.lock().skew(machine, theirs, now)
+    if let (Some(theirs), Some(peer), true) = (theirs, peer, response.status().is_success())
+        && let Some(error) = clocks.lagging.lock().skew(peer, theirs, now)
+        && let machine = peer.ip()
         && clocks.reported.pass(&machine.to_string()).is_some()
     {
         let message = format!("the clock of the machine {machine} is {error} that of its control plane");
@@ -89,21 +89,23 @@ pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next
 mod tests {
     use super::*;
 
-    /// Returns the verdict for each request of one machine. A request is the second of its date, and that of its arrival.
-    fn verdicts<const N: usize>(requests: [(u64, u64); N]) -> [String; N] {
-        let mut lagging = LaggingMachines::default();
-        let mut skew = |sent: u64, received: u64| lagging.skew([10, 0, 0, 1].into(), sent * 1_000, received * 1_000);
-        requests.map(|(sent, received)| skew(sent, received).map(|skew| skew.to_string()).unwrap_or_default())
+    /// Returns the verdict for each request from one address. A request is its port, the second of its date, and that of its arrival.
+    fn verdicts<const N: usize>(requests: [(u16, u64, u64); N]) -> [String; N] {
+        let mut lagging = LaggingConnections::default();
+        requests.map(|(port, sent, received)| {
+            let skew = lagging.skew(([10, 0, 0, 1], port).into(), sent * 1_000, received * 1_000);
+            skew.map(|skew| skew.to_string()).unwrap_or_default()
+        })
     }
 
     #[test]
-    fn requests_that_an_outage_has_delayed_show_no_wrong_clock() {
-        assert_eq!(verdicts([(0, 90), (10, 90), (92, 92), (20, 120)]), [""; 4]);
+    fn requests_that_outages_have_delayed_show_no_wrong_clock() {
+        assert_eq!(verdicts([(1, 0, 90), (2, 10, 100), (1, 92, 92), (1, 200, 290)]), [""; 4]);
     }
 
     #[test]
-    fn wrong_clock_is_named_by_the_first_request_if_ahead_and_by_the_second_if_behind() {
-        assert_eq!(verdicts([(90, 0)]), ["90 s ahead of"]);
-        assert_eq!(verdicts([(0, 90), (2, 92)]), ["", "90 s behind"]);
+    fn wrong_clock_is_named_beside_a_right_one_behind_the_same_nat() {
+        assert_eq!(verdicts([(1, 90, 0)]), ["90 s ahead of"]);
+        assert_eq!(verdicts([(1, 0, 90), (2, 91, 91), (1, 2, 92)]), ["", "", "90 s behind"]);
     }
 }
