@@ -23,16 +23,19 @@ link gateway-api sigs.k8s.io/gateway-api@v1.6.0
 [ $# != 0 ] || exit 0
 
 images=$out/images
-mkdir -p "$images"/{flagger/usr/bin,argo-rollouts,collector,prometheus}
+rm -rf "$images"
+mkdir -p "$images"/{flagger/usr/bin,argo-rollouts,collector,prometheus/bin}
 go_for_tests -C "$out/flagger/" build -o "$images/flagger/flagger" ./cmd/flagger
 go_for_tests -C "$out/argo-rollouts/" build -o "$images/argo-rollouts/argo-rollouts" ./cmd/rollouts-controller
 go_for_tests -C "$HERE/../ecosystem/collector" build -o "$images/collector/collector" .
-cp -L "$PROMETHEUS_BIN" "$images/prometheus/prometheus"
-# The probes of Flagger's chart run wget.
-cp -L "$(command -v busybox)" "$images/flagger/usr/bin/wget"
+cp -L "$PROMETHEUS_BIN" "$images/prometheus/bin/prometheus"
+# The probes of Flagger's chart run wget, with a timeout that Debian's BusyBox lacks.
+cp -L "$(command -v busybox)" "$images/flagger/usr/bin/"
+printf '#!/usr/bin/busybox sh\nexec busybox wget -q --spider http://127.0.0.1:8080/healthz\n' >"$images/flagger/usr/bin/wget"
+chmod +x "$images/flagger/usr/bin/wget"
 
-for image in flagger=10001 argo-rollouts=999 collector=10001 prometheus=0; do
-  name=${image%=*}
-  ENTRYPOINT=1 "$HERE/../../images/image.py" "$images/$name.tar" "localhost/$name:1" "$images/$name" "${image#*=}" "/$name"
+for image in flagger=10001 argo-rollouts=999 collector=10001 bin/prometheus=0; do
+  program=${image%=*} && name=${program##*/}
+  ENTRYPOINT=1 "$HERE/../../images/image.py" "$images/$name.tar" "localhost/$name:1" "$images/$name" "${image#*=}" "/$program"
   for n; do "$HERE/in.sh" "$n" ctr images import "$images/$name.tar" >/dev/null; done
 done
