@@ -9,10 +9,15 @@ data:
         if status.observedGeneration ~= nil and status.observedGeneration ~= obj.metadata.generation then
           return {status = "Progressing", message = "The zone control plane has not read this version yet"}
         end
+        -- A policy may come before its application. But a denial that selects no proxy protects nothing.
+        local may_wait = status.proxies == 0
+        for _, rule in ipairs((obj.spec or {}).rules or {}) do
+          may_wait = may_wait and next((rule.default or {}).deny or {}) == nil
+        end
         local health = {status = "Healthy"}
         for _, condition in ipairs(status.conditions or {}) do
           local holds = condition.status == "True"
-          if condition.type == "Stalled" and holds or condition.type == "Effective" and condition.reason == "Warnings" then
+          if condition.type == "Stalled" and holds or condition.type == "Effective" and condition.reason == "Warnings" and not may_wait then
             return {status = "Degraded", message = condition.message}
           elseif condition.type == "Ready" and not holds then
             health = {status = "Progressing", message = condition.message}

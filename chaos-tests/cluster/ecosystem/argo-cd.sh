@@ -80,26 +80,28 @@ becomes() {
   state "$1"
 }
 
-# stays_synced APPLICATION...: each is Synced after the programs have changed their objects, and has needed only one sync.
+# stays_synced APPLICATION...: each is Synced after the programs have changed their objects, and Argo CD has nothing to heal.
 stays_synced() {
-  local name
+  last_sync() { argo get application "$1" -o 'jsonpath={.status.operationState.startedAt} {.status.operationState.phase}'; }
+  local name before
   for name; do
-    refresh "$name"
-    [[ $(state "$name") == "Synced Healthy "* ]] || return 1
-    argo get application "$name" -o json | jq -e '.status | (.history | length) == 1 and (.operationState.operation.sync.autoHealAttemptsCount // 0) == 0'
+    before=$(last_sync "$name")
+    refresh "$name" && refresh "$name"
+    [[ $(state "$name") == "Synced Healthy "* && $(last_sync "$name") == "$before" && $before == *Succeeded ]] || return 1
   done
 }
 
-commit_denial_of_a_missing_mesh() {
-  sed -i '/name: denial/s/mesh: default/mesh: defualt/' repository/policies/policies.yaml
-  repository commit --quiet -am "Misspell the mesh"
+# change_denial SCRIPT: commits what sed makes of it.
+change_denial() {
+  sed -i "/name: denial/,/rules:/$1" repository/policies/policies.yaml
+  repository commit --quiet -am "Change the denial"
 }
 
 revert() { repository revert --no-edit HEAD; }
 
-# Argo CD must not undo this.
-scale_zone() {
+# Argo CD must not undo this before the next install_zone.
+stop_zone() {
   argo patch application zone --type merge -p '{"spec": {"syncPolicy": {"automated": null}}}'
-  kubectl -n ursa-system scale deployment east-zone-cp --replicas "$1"
-  kubectl -n ursa-system rollout status deployment east-zone-cp --timeout 5m
+  kubectl -n ursa-system scale deployment east-zone-cp --replicas 0
+  kubectl -n ursa-system wait pod -l app.kubernetes.io/component=control-plane,app.kubernetes.io/instance=east --for delete --timeout 5m
 }

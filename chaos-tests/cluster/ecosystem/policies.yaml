@@ -14,5 +14,12 @@ apiVersion: kuma.io/v1alpha1
 kind: MeshTrafficPermission
 metadata: { name: denial, labels: { kuma.io/mesh: default } }
 spec:
-  targetRef: { kind: Dataplane, labels: { app: pay } }
+  targetRef: { kind: Mesh }
   rules: [{ default: { deny: [{ spiffeID: { type: Exact, value: "spiffe://default.east.mesh.local/ns/shop/sa/reports" } }] } }]
+---
+apiVersion: kuma.io/v1alpha1
+kind: MeshTrafficPermission
+metadata: { name: before-its-application }
+spec:
+  targetRef: { kind: Dataplane, labels: { app: pay } }
+  rules: [{ default: { allow: [{ spiffeID: { type: Exact, value: "spiffe://default.east.mesh.local/ns/shop/sa/cart" } }] } }]

@@ -111,11 +111,7 @@ fn definition(kind: Kind) -> Value {
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": {
-            "name": format!("{plural}.kuma.io"),
-            // Uninstalling the zone must not delete the users' policies.
-            "annotations": {"helm.sh/resource-policy": "keep"},
-        },
+        "metadata": metadata(&plural),
         "spec": {
             "group": "kuma.io",
             "scope": if is_cluster_wide(kind) { "Cluster" } else { "Namespaced" },
@@ -129,6 +125,17 @@ fn definition(kind: Kind) -> Value {
             }],
         },
     })
+}
+
+/// Returns the metadata of the CRD with this plural.
+pub(crate) fn metadata(plural: &str) -> Value {
+    let annotations = json!({
+        // Argo CD can show a new CRD as Degraded for minutes. Source: argoproj/argo-cd#25084.
+        "argocd.argoproj.io/ignore-healthcheck": "true",
+        // Uninstalling the zone must not delete the users' policies.
+        "helm.sh/resource-policy": "keep",
+    });
+    json!({"name": format!("{plural}.kuma.io"), "annotations": annotations})
 }
 
 #[cfg(test)]

@@ -177,7 +177,7 @@ pub(super) fn definition() -> Value {
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": {"name": format!("{PLURAL}.kuma.io"), "annotations": {"helm.sh/resource-policy": "keep"}},
+        "metadata": crate::crds::metadata(PLURAL),
         "spec": {
             "group": "kuma.io",
             "scope": "Namespaced",

@@ -3,6 +3,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshes.kuma.io
 spec:
@@ -57,6 +58,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: zones.kuma.io
 spec:
@@ -99,6 +101,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: dataplanes.kuma.io
 spec:
@@ -369,6 +372,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshservices.kuma.io
 spec:
@@ -498,6 +502,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshzoneaddresses.kuma.io
 spec:
@@ -553,6 +558,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshidentities.kuma.io
 spec:
@@ -815,6 +821,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtrusts.kuma.io
 spec:
@@ -890,6 +897,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtrafficpermissions.kuma.io
 spec:
@@ -1297,6 +1305,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshhttproutes.kuma.io
 spec:
@@ -1979,6 +1988,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtimeouts.kuma.io
 spec:
@@ -2368,6 +2378,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshretries.kuma.io
 spec:
@@ -2734,6 +2745,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshcircuitbreakers.kuma.io
 spec:
@@ -3290,6 +3302,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshratelimits.kuma.io
 spec:
@@ -3687,6 +3700,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshmultizoneservices.kuma.io
 spec:
@@ -3773,6 +3787,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: hostnamegenerators.kuma.io
 spec:
@@ -3885,6 +3900,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshexternalservices.kuma.io
 spec:
@@ -4197,6 +4213,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshpassthroughs.kuma.io
 spec:
@@ -4331,6 +4348,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshfaultinjections.kuma.io
 spec:
@@ -4616,6 +4634,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshhealthchecks.kuma.io
 spec:
@@ -4892,6 +4911,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshloadbalancingstrategies.kuma.io
 spec:
@@ -5251,6 +5271,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtlses.kuma.io
 spec:
@@ -5396,6 +5417,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshaccesslogs.kuma.io
 spec:
@@ -5865,6 +5887,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtcproutes.kuma.io
 spec:
@@ -6055,6 +6078,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshproxypatches.kuma.io
 spec:
@@ -6442,6 +6466,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshopentelemetrybackends.kuma.io
 spec:
@@ -6537,6 +6562,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshtraces.kuma.io
 spec:
@@ -6751,6 +6777,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshmetrics.kuma.io
 spec:
@@ -7004,6 +7031,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: accessroles.kuma.io
 spec:
@@ -7181,6 +7209,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: accessrolebindings.kuma.io
 spec:
@@ -7243,6 +7272,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshjwts.kuma.io
 spec:
@@ -7725,6 +7755,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshglobalratelimits.kuma.io
 spec:
@@ -7946,6 +7977,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: carotations.kuma.io
 spec:
@@ -8017,6 +8049,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: meshgateways.kuma.io
 spec:
@@ -8265,6 +8298,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/ignore-healthcheck: 'true'
     helm.sh/resource-policy: keep
   name: containerpatches.kuma.io
 spec:

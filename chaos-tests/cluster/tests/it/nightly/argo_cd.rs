@@ -29,8 +29,20 @@ async fn charts_stay_synced_and_health_follows_the_conditions() {
     steps.require("install_policies; becomes policies Synced Healthy").await;
     steps.run("stays_synced global zone policies").await;
 
-    steps.run("commit_denial_of_a_missing_mesh; becomes policies Synced Degraded").await;
-    steps.run("scale_zone 0; revert; becomes policies Synced Progressing").await;
-    steps.run("scale_zone 2; becomes policies Synced Healthy").await;
+    for mistake in [
+        "s/kind: Mesh }/kind: Dataplane, labels: { app: pya } }/",
+        "s/mesh: default/mesh: defualt/",
+    ] {
+        steps
+            .run(&format!("change_denial '{mistake}'; becomes policies Synced Degraded"))
+            .await;
+        steps.run("revert; becomes policies Synced Healthy").await;
+    }
+    steps
+        .run("stop_zone; change_denial s/reports/audit/; becomes policies Synced Progressing")
+        .await;
+    steps
+        .run("install_zone; becomes zone Synced Healthy; becomes policies Synced Healthy")
+        .await;
     steps.assert_all_held();
 }
