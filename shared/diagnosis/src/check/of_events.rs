@@ -88,8 +88,8 @@ fn proxy_title(EventBody { subject, zone, .. }: &EventBody) -> String {
     }
 }
 
-/// Returns a notice that names the proxies in the events `StartedFromStoredConfig`, the latest start first. The notice passes, because
-/// these proxies have reached their control plane since.
+/// Returns a notice that names the proxies in the events `StartedFromStoredConfig`, each with its last start, the latest first. The
+/// notice passes, because these proxies have reached their control plane since.
 fn stored_config_starts<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> Vec<CheckFinding> {
     let start = |event: &StoredEvent| {
         let details = event.details.as_ref()?;
@@ -102,11 +102,13 @@ fn stored_config_starts<'a>(events: impl Iterator<Item = &'a StoredEvent>) -> Ve
             seconds @ ..7200 => format!("{} min", seconds / 60),
             seconds => format!("{} h", seconds / 3600),
         };
-        format!("{proxy} at {} ({age} old)", Timestamp(*started).rfc3339())
+        format!("{proxy} at {} (from a file {age} old)", Timestamp(*started).rfc3339())
     };
+    let mut named = BTreeSet::new();
+    let last_starts = Vec::from_iter(starts.iter().rev().filter(|(_, proxy, _)| named.insert(proxy)));
     let message = format!(
         "Proxies that started from their stored configuration while no control plane answered: {}",
-        listed(starts.iter().rev().map(describe))
+        listed(last_starts.into_iter().map(describe))
     );
     let advice = "`ursactl events --reason StartedFromStoredConfig` lists them all";
     Vec::from_iter((!starts.is_empty()).then(|| CheckFinding::new(CheckStatus::Ok, message, advice).code(FindingCode::StoredConfig)))
@@ -148,10 +150,15 @@ mod tests {
     }
 
     #[test]
-    fn stored_config_notice_passes_and_names_each_start_of_its_mesh_once() {
+    fn stored_config_notice_passes_and_names_each_proxy_of_its_mesh_once() {
         let mut evidence = IncidentEvidence::new(Mesh::new().catalog(), None, Some("default"), NOW);
         let web = ("default", "web-1-4794zvx24vxdvzb9", NOW.0 - 60_000, 9_000_000);
-        for (mesh, name, started, age) in [web, web, ("default", "db", NOW.0, 5_000), ("other", "job", NOW.0, 0)] {
+        for (mesh, name, started, age) in [
+            web,
+            (web.0, web.1, web.2 - 1_000, 0),
+            ("default", "db", NOW.0, 5_000),
+            ("other", "job", NOW.0, 0),
+        ] {
             let subject = events::EventSubject::named(Kind::Dataplane, mesh, name);
             let event = NewEvent::new(EventReason::StartedFromStoredConfig, subject, "").with_details(events::EventDetails {
                 started: Some(started),
@@ -162,7 +169,7 @@ mod tests {
         }
         let found = Vec::from_iter(checks(&evidence).into_iter().flat_map(|(_, found)| found));
         let (now, before) = (NOW.rfc3339(), Timestamp(web.2).rfc3339());
-        let expected = format!(": db at {now} (5 s old), web-1 in east at {before} (2 h old)");
+        let expected = format!(": db at {now} (from a file 5 s old), web-1 in east at {before} (from a file 2 h old)");
         assert!(found[0].message.ends_with(&expected), "{found:?}");
         assert_eq!((found.len(), found[0].verdict), (1, CheckStatus::Ok));
     }

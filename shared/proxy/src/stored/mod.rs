@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OnceCell, mpsc, oneshot};
-use tracing::{info, warn};
+use tracing::warn;
 use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, TaskExitPolicy, TaskGroup, heartbeat};
 
@@ -108,12 +108,12 @@ impl ConfigStore {
                 obstacle: None,
             }),
             Ok(_) => {
-                info!(file = %path.display(), "ignoring the stored configuration: it belongs to another proxy, address or settings");
+                warn!(file = %path.display(), "ignoring the stored configuration: it belongs to another proxy, address or settings");
                 None
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                warn!(file = %path.display(), %error, "ignoring the stored configuration: it cannot be read");
+                warn!(file = %path.display(), %error, "ignoring the stored configuration: it must be intact, readable and writable");
                 None
             }
         };
@@ -147,7 +147,7 @@ impl ConfigStore {
         let Some(previous) = previous.as_mut() else { return false };
         let obstacle = previous.content.obstacle(SystemTime::now());
         if let Some(reason) = obstacle.as_ref().filter(|_| obstacle != previous.obstacle) {
-            info!(reason, "this proxy cannot start from its stored configuration");
+            warn!(reason, "this proxy cannot start from its stored configuration");
         }
         previous.obstacle = obstacle;
         previous.obstacle.is_none()

@@ -130,7 +130,8 @@ impl ProxySpec {
             "dnsPort": self.dns_port,
             "bindOutbounds": self.bind_outbounds,
             "strictInboundPorts": self.strict_inbound_ports,
-            "workDir": super::text(work_dir),
+            // The components have no trailing slash.
+            "workDir": super::text(work_dir.components().as_path()),
             "hasToken": has_token,
         });
         identity.to_string()
