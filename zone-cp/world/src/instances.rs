@@ -4,9 +4,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Labels,
+    Labels, Resource,
     instances::{MAX_DOWN_PORTS, MAX_LISTED, down_label, id, to_labels},
     kind::dataplane::{Dataplane, DataplaneInbound},
+    labels::{K8S_CONTROLLER, MANAGED_BY},
     proxy_faults::{self, InboundPortFault},
     service_labels::withholds,
 };
@@ -47,11 +48,13 @@ pub fn takes_calls(proxy: &ParsedResource<Dataplane>) -> bool {
     healthy_inbounds(proxy).next().is_some()
 }
 
-/// Returns the labels that list the ready instances of a local service. A service with only one proxy needs none. The only ready one of
-/// several is listed, because callers may still be connected to another.
+/// Returns the labels that list the ready instances of a local service. The only ready one of several is listed, because callers may still
+/// be connected to another. So is a Kubernetes Service's only Pod, because a blue-green switch leaves the last one running.
 pub fn labels(mesh: &MeshSnapshot, service: &str) -> Labels {
     let all = by_id(mesh, service);
-    let Some(service) = mesh.services.get(service).filter(|_| all.len() > 1) else {
+    let is_of_kubernetes = |service: &Resource| service.label(MANAGED_BY) == Some(K8S_CONTROLLER);
+    let service = mesh.services.get(service);
+    let Some(service) = service.filter(|service| all.len() > 1 || is_of_kubernetes(&service.resource)) else {
         return Labels::new();
     };
     let is_ready = |proxy: &ParsedResource<Dataplane>| {
