@@ -93,7 +93,7 @@ stays_synced() {
 
 # change_denial SCRIPT: commits what sed makes of it.
 change_denial() {
-  sed -i "/name: denial/,/rules:/$1" repository/policies/policies.yaml
+  sed -i "/name: denial/,/rules:/{ $1; }" repository/policies/policies.yaml
   repository commit --quiet -am "Change the denial"
 }
 

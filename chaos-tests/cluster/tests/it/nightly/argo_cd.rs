@@ -29,20 +29,17 @@ async fn charts_stay_synced_and_health_follows_the_conditions() {
     steps.require("install_policies; becomes policies Synced Healthy").await;
     steps.run("stays_synced global zone policies").await;
 
-    for mistake in [
-        "s/kind: Mesh }/kind: Dataplane, labels: { app: pya } }/",
-        "s/mesh: default/mesh: defualt/",
-    ] {
-        steps
-            .run(&format!("change_denial '{mistake}'; becomes policies Synced Degraded"))
-            .await;
-        steps.run("revert; becomes policies Synced Healthy").await;
-    }
     steps
-        .run("stop_zone; change_denial s/reports/audit/; becomes policies Synced Progressing")
+        .run("change_denial 's/kind: Mesh }/kind: Dataplane, labels: { app: pya } }/'")
         .await;
-    steps
-        .run("install_zone; becomes zone Synced Healthy; becomes policies Synced Healthy")
-        .await;
+    steps.run("becomes policies Synced Degraded").await;
+    steps.run("revert; becomes policies Synced Healthy").await;
+
+    // A running zone would refuse the invalid SPIFFE ID.
+    steps.run("stop_zone; change_denial 's|spiffe://||'").await;
+    steps.run("becomes policies Synced Progressing").await;
+    steps.run("install_zone; becomes zone Synced Healthy").await;
+    steps.run("becomes policies Synced Degraded").await;
+    steps.run("revert; becomes policies Synced Healthy").await;
     steps.assert_all_held();
 }
