@@ -201,6 +201,36 @@ async fn zipkin_spans_join_a_traceparent_only_with_ursas_conventions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn opentelemetry_sampling_keeps_the_callers_decision() {
+    const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7";
+    let Some(binary) = binary() else { return };
+    let silent_collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent_collector.local_addr().unwrap();
+    let mut it = OneZone::start(&binary).await;
+    it.zone.allow_frontend();
+    let labels = support::labels([(TRACE_CONVENTION, "ursa")]);
+    it.zone.put_at(Kind::Mesh, "", MESH, labels, json!({}), None);
+    let named = support::labels([("kuma.io/display-name", "collector")]);
+    let backend = json!({"type": "OpenTelemetry", "openTelemetry": {"backendRef": {"kind": "MeshOpenTelemetryBackend", "labels": named}}});
+    let endpoint = json!({"endpoint": {"address": address.ip(), "port": address.port()}, "protocol": "http"});
+    it.zone.put(Kind::MeshOpenTelemetryBackend, "collector", named, endpoint);
+    for (random, of_new_trace) in [(0, "00"), (100, "01")] {
+        let trace = json!({"default": {"backends": [backend], "sampling": {"random": random}}});
+        it.zone.put_policy(Kind::MeshTrace, "all", trace);
+        it.push().await;
+        let mut connection = EnvoyHttpConnection::new(TcpStream::connect(&it.http).await.unwrap());
+        for given in [Some("01"), Some("00"), None] {
+            let parent = given.map(|flags| format!("{PARENT}-{flags}"));
+            let headers = Vec::from_iter(parent.as_deref().map(|parent| ("traceparent", parent)));
+            let seen = connection.get("/", &headers).await.unwrap().json();
+            let passed = seen["headers"]["traceparent"].as_str().unwrap();
+            assert!(!passed.starts_with(PARENT), "the proxies add spans: {seen}");
+            assert!(passed.ends_with(given.unwrap_or(of_new_trace)), "{random} %, {given:?}: {seen}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn header_modifiers_of_a_backend_apply_only_to_its_requests() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;

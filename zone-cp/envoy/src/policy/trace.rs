@@ -7,12 +7,13 @@ use std::{collections::BTreeMap, time::Duration};
 use envoy_types::{
     pb::{
         envoy::config::{
-            core::v3::{HttpService, HttpUri, http_uri::HttpUpstreamType},
+            core::v3::{HttpService, HttpUri, TypedExtensionConfig, http_uri::HttpUpstreamType},
             trace::v3::{
                 DatadogConfig, OpenTelemetryConfig, ZipkinConfig,
                 zipkin_config::{CollectorEndpointVersion, TraceContextOption},
             },
         },
+        envoy::extensions::tracers::opentelemetry::samplers::v3::{ParentBasedSamplerConfig, TraceIdRatioBasedSamplerConfig},
         google::protobuf::Any,
     },
     util::pack_any,
@@ -34,8 +35,7 @@ use ursa_zone_world::world::MeshSnapshot;
 
 use super::collectors::{self, Collector};
 use crate::{
-    encode::grpc,
-    encode::{boolean, duration},
+    encode::{boolean, duration, fraction, grpc},
     plan::{
         FilterExtension, ProxyConfigPlan,
         cluster::HttpVersion,
@@ -55,7 +55,7 @@ pub(crate) struct Tracer {
     cluster: String,
     collector: Collector,
     service: String,
-    /// Whether Zipkin's tracer reads and writes the W3C header `traceparent`, besides the B3 headers.
+    /// Whether the tracer follows the W3C header `traceparent`. Zipkin's tracer then reads and writes it besides the B3 headers.
     uses_traceparent: bool,
     /// The tags that every span of this proxy has by default. A tag with the same name in the policy overrides the default.
     own: BTreeMap<&'static str, String>,
@@ -151,6 +151,18 @@ impl Tracer {
         }
     }
 
+    /// Returns the random share in millionths, if OpenTelemetry's sampler applies it in place of the listener. A listener would also drop
+    /// the traces that a caller has sampled. But only a listener knows `sampling.client`. Source: Envoy, pull request 45830.
+    fn share_of_new_traces(&self) -> Option<u32> {
+        let is_otel = self.uses_traceparent && self.backend.kind == TraceBackendType::OpenTelemetry;
+        let sampling = self
+            .conf
+            .sampling
+            .as_ref()
+            .filter(|sampling| is_otel && sampling.client.is_none())?;
+        sampling.random.as_ref().map(|random| super::matches::percentage(Some(random)))
+    }
+
     fn tracing(&self, direction: ListenerDirection, listener: &str) -> TracingPlan {
         let percentage = |value: Option<&IntOrString>| value.and_then(IntOrString::millionths);
         let sampling = self.conf.sampling.clone().unwrap_or_default();
@@ -164,7 +176,7 @@ impl Tracer {
         TracingPlan {
             overall: percentage(sampling.overall.as_ref()),
             client: percentage(sampling.client.as_ref()),
-            random: percentage(sampling.random.as_ref()),
+            random: percentage(sampling.random.as_ref()).filter(|_| self.share_of_new_traces().is_none()),
             tags: said.iter().cloned().chain(own).collect(),
             provider: self.provider(direction, listener),
         }
@@ -222,6 +234,7 @@ impl Tracer {
                     cluster,
                     service: self.service.clone(),
                     url: (*version == HttpVersion::Http1).then(|| format!("{scheme}://{authority}{path}/v1/traces")),
+                    share_of_new_traces: self.share_of_new_traces(),
                 };
                 FilterExtension::new("envoy.tracers.opentelemetry", conf, Otel::encode)
             }
@@ -271,6 +284,21 @@ struct Otel {
     service: String,
     /// The collector's URL. If absent, spans are sent by gRPC.
     url: Option<String>,
+    /// The share of the requests without `traceparent` that are traced, in millionths.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share_of_new_traces: Option<u32>,
+}
+
+/// Returns a sampler that follows a request's `traceparent`, and otherwise traces a share in millionths.
+fn parent_based_sampler(share: u32) -> TypedExtensionConfig {
+    let sampler = |name: &str, config| TypedExtensionConfig {
+        name: format!("envoy.tracers.opentelemetry.samplers.{name}"),
+        typed_config: Some(config),
+    };
+    let sampling_percentage = fraction(share).default_value;
+    let by_ratio = pack_any(TraceIdRatioBasedSamplerConfig { sampling_percentage });
+    let wrapped_sampler = Some(sampler("trace_id_ratio_based", by_ratio));
+    sampler("parent_based", pack_any(ParentBasedSamplerConfig { wrapped_sampler }))
 }
 
 impl Otel {
@@ -287,6 +315,7 @@ impl Otel {
             service_name: self.service.clone(),
             http_service: self.url.as_ref().map(http),
             grpc_service: self.url.is_none().then(|| grpc(&self.cluster)),
+            sampler: self.share_of_new_traces.map(parent_based_sampler),
             ..OpenTelemetryConfig::default()
         })
     }
