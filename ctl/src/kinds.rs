@@ -40,25 +40,29 @@ pub(crate) struct Target {
 pub(crate) struct Kinds(Vec<Kind>);
 
 impl Target {
-    /// Resolves a display name to the stored name. At the global control plane, a resource from a zone has a longer name than the one its author gave
-    /// it.
+    /// Resolves a display name, or `NAME.NAMESPACE`, to the stored name. At the global control plane, a resource from a zone has a longer name
+    /// than the one its author gave it.
     pub(crate) fn locate(mut self, client: &mut BlockingClient) -> Result<Self> {
         let Some(name) = self.name.clone() else { return Ok(self) };
         if client.find(&self.kind.item(&self.mesh, &name))?.is_some() {
             return Ok(self);
         }
-        let given = format!(
-            "{}?filter%5Blabels.kuma.io%2Fdisplay-name%5D={}",
-            self.kind.list(&self.mesh),
-            part(&name)
-        );
+        let list = self.kind.list(&self.mesh);
+        let named = |name: &str| format!("{list}?filter%5Blabels.kuma.io%2Fdisplay-name%5D={}", part(name));
         let title = self.kind.title(&self.mesh, &name);
-        let found = client.list(&given, SAME_NAME).map_err(|error| error.about(&title))?;
+        let mut found = client.list(&named(&name), SAME_NAME).map_err(|error| error.about(&title))?;
+        if let Some((short, namespace)) = name
+            .rsplit_once('.')
+            .filter(|(short, namespace)| found.is_empty() && ![short, namespace].contains(&&""))
+        {
+            let path = format!("{}&filter%5Blabels.{}%5D={}", named(short), part(NAMESPACE), part(namespace));
+            found = client.list(&path, SAME_NAME).map_err(|error| error.about(&title))?;
+        }
         match found.as_slice() {
             [] => {
                 // Suggest resources with similar names. Users often type a workload's name, such as `web`, instead of the proxy's name,
                 // such as `web-1`.
-                let near = client.list(&format!("{}?name={}", self.kind.list(&self.mesh), part(&name)), NEAR);
+                let near = client.list(&format!("{list}?name={}", part(&name)), NEAR);
                 let near: Vec<String> = near.iter().flatten().map(|one| meta(one).name.to_owned()).collect();
                 let hint = match near.as_slice() {
                     [] => String::new(),

@@ -1,4 +1,5 @@
 //! `ursactl traffic` shows who calls whom, what fails, and which change caused it.
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -121,7 +122,17 @@ impl TrafficArgs {
         };
         let services: ServiceHealthList = typed(&services)?;
         let without_port = name.rsplit_once(':').map_or(name, |(service, _)| service);
-        if services.items.iter().any(|one| one.service.is_named(without_port)) {
+        let full = |service: &CalledServicePort| format!("{}.{}", service.name, service.namespace).trim_end_matches('.').to_owned();
+        let all = || services.items.iter().map(|one| &one.service);
+        if let Some(own) = all().find(|service| service.is_named(without_port)) {
+            // Flagger and Argo Rollouts name their Services in this way.
+            let prefix = format!("{}-", own.name);
+            let backends = all().filter(|other| other.namespace == own.namespace && other.name.starts_with(&prefix));
+            let backends = BTreeSet::from_iter(backends.map(full));
+            if !backends.is_empty() {
+                let backends = ursa_diagnosis::listed(backends);
+                note(&format!("A call counts for the backend that its route leads to. Try {backends}."));
+            }
             if without_port != name {
                 note(&format!(
                     "Write the port as `ursactl traffic {without_port}` prints it: by its name, if it has one."
@@ -132,8 +143,7 @@ impl TrafficArgs {
         if is_workload(client, mesh, name)? {
             return Ok(());
         }
-        let full = |service: &CalledServicePort| format!("{}.{}", service.name, service.namespace).trim_end_matches('.').to_owned();
-        let known = Vec::from_iter(services.items.iter().flat_map(|one| [one.service.name.clone(), full(&one.service)]));
+        let known = Vec::from_iter(all().flat_map(|service| [service.name.clone(), full(service)]));
         let hint = nearest(split_name(name)[1], &Vec::from_iter(known.iter().map(String::as_str)))
             .map(|near| format!(". Did you mean {near}?"))
             .unwrap_or_default();

@@ -82,7 +82,10 @@ pub(super) fn targets<'a>(
     let target = |zone: &str, member: Option<(&'a ParsedResource<MeshService>, &'a MeshServicePort)>, proxies| Target {
         backend: backend.clone(),
         title: match member {
-            Some((service, _)) => format!("MeshService {} of zone {zone}", ursa_rollout::service_name(&service.resource)),
+            Some((service, _)) => {
+                let name = super::pair::qualified(&ursa_rollout::service_name(&service.resource), &service.resource);
+                format!("MeshService {name} of zone {zone}")
+            }
             None => name::title(state, destination),
         },
         zone: zone.to_owned(),

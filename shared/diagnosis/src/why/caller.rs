@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::kind::mesh_service::is_behind;
-use ursa_model::{kind::dataplane::Dataplane, labels, read::nearest};
+use ursa_model::{Resource, kind::dataplane::Dataplane, labels, read::nearest};
 use ursa_policy::ParsedResource;
+use ursa_traffic::edge::names;
 
 use super::{
     CallFinding, CallStep, cut_off,
@@ -13,15 +14,11 @@ use super::{
 
 type Proxies = Vec<Arc<ParsedResource<Dataplane>>>;
 
-/// Finds the calling proxy by the name of a Dataplane, a workload or a service, optionally after `ZONE/`. Prefers a connected proxy.
+/// Finds the calling proxy by the name of a Dataplane, a workload or a service, as `[ZONE/]NAME[.NAMESPACE]`. Prefers a connected proxy.
 pub(super) fn find(state: &MeshDiagnosisState<'_>, caller: &str) -> (Option<Arc<ParsedResource<Dataplane>>>, CallFinding) {
     let (named_zone, name) = caller.split_once('/').map_or((None, caller), |(zone, name)| (Some(zone), name));
-    let called = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
-    // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
-    let means = |workload: &str, proxy: &ParsedResource<Dataplane>| {
-        let namespace = proxy.resource.label(labels::K8S_NAMESPACE);
-        workload == name || namespace.is_some_and(|namespace| name.rsplit_once('.') == Some((workload, namespace)))
-    };
+    let means = |own: &str, proxy: &ParsedResource<Dataplane>| names(name, own, namespace(&proxy.resource));
+    let called = |proxy: &&Arc<ParsedResource<Dataplane>>| proxy.resource.name() == name || means(proxy.resource.display_name(), proxy);
     let of_workload = |proxy: &&Arc<ParsedResource<Dataplane>>| means(proxy.resource.reported_workload(), proxy);
     let of_account = |proxy: &&Arc<ParsedResource<Dataplane>>| means(proxy.resource.workload(), proxy);
     let by =
@@ -54,6 +51,15 @@ pub(super) fn find(state: &MeshDiagnosisState<'_>, caller: &str) -> (Option<Arc<
     let others = running.map(|proxy| state.zone(&proxy.resource)).filter(|other| *other != zone);
     let others = BTreeSet::from_iter(others.map(str::to_owned));
     found.retain(|proxy| is_in(zone, proxy));
+    let namespaces = BTreeSet::from_iter(found.iter().filter_map(|proxy| proxy.resource.label(labels::K8S_NAMESPACE)));
+    if namespaces.len() > 1 {
+        let full = Vec::from_iter(namespaces.iter().map(|namespace| format!("{name}.{namespace}")));
+        let advice = format!("Write one of {}", listed(&full));
+        return (
+            None,
+            CallFinding::failed(CallStep::Caller, format!("{name} is in several namespaces"), advice),
+        );
+    }
     let mut message = format!("{title} of zone {zone}");
     if found.len() > 1 {
         message += &format!(" stands for the {} proxies of {name}", found.len());
@@ -100,11 +106,18 @@ pub(super) fn left(since: Option<String>) -> String {
     since.map_or_else(|| ", and never was".to_owned(), |since| format!(" since {since}"))
 }
 
+fn namespace(resource: &Resource) -> &str {
+    resource.label(labels::K8S_NAMESPACE).unwrap_or_default()
+}
+
 fn of_service(state: &MeshDiagnosisState<'_>, name: &str) -> Proxies {
-    let services = state.picture.destinations.iter().filter(|d| d.resource().display_name() == name);
-    let members: Vec<_> = services.flat_map(|service| service.members()).collect();
+    let services = state.picture.destinations.iter();
+    let services = Vec::from_iter(services.filter(|service| name.starts_with(service.resource().display_name())));
     let is_member = |proxy: &&Arc<ParsedResource<Dataplane>>| {
-        let mut members = members.iter();
+        let named = services
+            .iter()
+            .filter(|service| names(name, service.resource().display_name(), namespace(&proxy.resource)));
+        let mut members = named.flat_map(|service| service.members());
         members.any(|service| is_behind(&service.resource, &service.spec.selector, &proxy.resource))
     };
     state.proxies.iter().filter(is_member).cloned().collect()

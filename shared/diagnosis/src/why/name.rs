@@ -18,6 +18,7 @@ use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, reachable
 use super::{
     CallFinding, CallStep,
     mesh::{MeshDiagnosisState, listed},
+    pair::qualified,
 };
 
 /// The service port that a name has resolved to.
@@ -205,7 +206,7 @@ fn numbers(destination: &ServiceDestination) -> String {
 /// The name of a service in messages.
 pub(super) fn title(state: &MeshDiagnosisState<'_>, destination: &ServiceDestination) -> String {
     let resource = destination.resource();
-    let name = format!("{} {}", resource.kind(), ursa_rollout::service_name(resource));
+    let name = format!("{} {}", resource.kind(), qualified(&ursa_rollout::service_name(resource), resource));
     match destination {
         ServiceDestination::Service(..) => format!("{name} of zone {}", state.zone(resource)),
         ServiceDestination::MultiZone(_) | ServiceDestination::External(_) => name,

@@ -94,7 +94,7 @@ fn split_zone(text: &str) -> (Option<&str>, &str) {
 }
 
 /// Adds the namespace of `resource` to a name.
-fn qualified(name: &str, resource: &Resource) -> String {
+pub(super) fn qualified(name: &str, resource: &Resource) -> String {
     let namespace = resource.label(K8S_NAMESPACE).filter(|namespace| !namespace.is_empty());
     namespace.map_or_else(|| name.to_owned(), |namespace| format!("{name}.{namespace}"))
 }

@@ -19,6 +19,7 @@ use super::{
     called::{ServingProxy, Target},
     follow, guards,
     mesh::{MeshDiagnosisState, Security, listed},
+    pair::qualified,
     request,
 };
 use crate::hazards::MeshCheckCache;
@@ -383,14 +384,20 @@ fn a_permission(
     let labels = service.and_then(|(service, _)| super::targets::labels_of(service, target.proxies.iter().map(|proxy| &*proxy.resource)));
     let labels = labels.map_or_else(|| json!({WORKLOAD: workload}), |labels| json!(labels));
     let from = caller.resource.label(WORKLOAD).unwrap_or_else(|| caller.resource.display_name());
+    let name = format!(
+        "{}-to-{}",
+        qualified(from, &caller.resource),
+        qualified(resource.display_name(), resource)
+    )
+    .replace('.', "-");
     let mut permission = json!({
-        "type": Kind::MeshTrafficPermission.name(), "mesh": state.mesh, "name": format!("{from}-to-{}", resource.display_name()),
+        "type": Kind::MeshTrafficPermission.name(), "mesh": state.mesh, "name": name,
         "spec": {"targetRef": {"kind": "Dataplane", "labels": labels}, "rules": [{"default": {"allow": [allowed]}}]},
     });
     if !target.is_outside() && by.proxy.spec.networking.inbound.len() > 1 {
         // The proxy's other ports stay closed. The name has the port, so that the example for another port does not replace this one.
         permission["spec"]["targetRef"]["sectionName"] = json!(by.section);
-        permission["name"] = json!(format!("{from}-to-{}-{}", resource.display_name(), target.backend.port.port));
+        permission["name"] = json!(format!("{name}-{}", target.backend.port.port));
     }
     state.label_origin(&mut permission);
     permission

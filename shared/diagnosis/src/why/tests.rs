@@ -258,6 +258,26 @@ fn caller_in_two_zones_names_both_and_can_be_chosen_by_its_zone() {
 }
 
 #[test]
+fn caller_in_two_namespaces_must_be_named_with_its_namespace() {
+    let mesh = Mesh::new();
+    for namespace in ["acme", "shop"] {
+        let own = labels("east", &[("kuma.io/workload", "job"), ("k8s.kuma.io/namespace", namespace)]);
+        let networking = json!({"address": "192.0.2.3", "inbound": [{"port": 80}], "transparentProxying": {"redirectPortOutbound": 15001}});
+        mesh.proxy(&format!("job-{namespace}"), own, networking);
+    }
+    ends(
+        &mesh.why("job", "backend"),
+        CallStep::Caller,
+        "several namespaces",
+        "job.acme, job.shop",
+    );
+    assert_eq!(
+        mesh.why("job.shop", "backend").steps[0].message,
+        "job-shop of zone east is connected"
+    );
+}
+
+#[test]
 fn unknown_caller_or_service_gets_suggestions() {
     let mesh = Mesh::new();
     for (caller, service, step, message, advice) in [

@@ -37,6 +37,9 @@ async fn inspect_canary(steps: &CommandSteps) {
     steps.run("ursactl traffic east/pay.shop:grpc # expect: remote.shop").await;
     steps.run("ursactl tap pay.shop:grpc --limit 1 --for 30s # expect: in east").await;
     steps.run("ursactl traffic frontend.shop # expect: cart-primary.shop").await;
+    steps
+        .run("ursactl describe meshservice cart-canary.shop # expect: cart-canary")
+        .await;
     steps.refused("ursactl traffic pay.shpo # expect: Did you mean pay.shop?").await;
     steps.run("query_of_keda # expect: calls a second").await;
 }
