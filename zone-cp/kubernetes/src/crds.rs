@@ -17,7 +17,7 @@ pub fn yaml() -> String {
     let documents = kinds()
         .filter(|kind| is_custom(*kind))
         .map(definition)
-        .chain([patches::definition()]);
+        .chain([patches::definition(metadata)]);
     documents
         .map(|document| format!("---\n{}", serde_saphyr::to_string(&document).unwrap_or_default()))
         .collect()
@@ -128,7 +128,7 @@ fn definition(kind: Kind) -> Value {
 }
 
 /// Returns the metadata of the CRD with this plural.
-pub(crate) fn metadata(plural: &str) -> Value {
+fn metadata(plural: &str) -> Value {
     let annotations = json!({
         // Argo CD can show a new CRD as Degraded for minutes. Source: argoproj/argo-cd#25084.
         "argocd.argoproj.io/ignore-healthcheck": "true",

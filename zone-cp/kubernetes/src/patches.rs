@@ -160,7 +160,7 @@ pub(super) fn apply(container: &Container, patches: &[(String, JsonPatch)]) -> R
 }
 
 /// Returns the CRD of ContainerPatch. See [`super::crds`].
-pub(super) fn definition() -> Value {
+pub(super) fn definition(metadata: fn(&str) -> Value) -> Value {
     let text = |about: &str| json!({"type": "string", "description": about});
     let operations = |about: &str| {
         json!({"type": "array", "description": about, "items": {"type": "object", "required": ["op", "path"], "properties": {
@@ -177,7 +177,7 @@ pub(super) fn definition() -> Value {
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": crate::crds::metadata(PLURAL),
+        "metadata": metadata(PLURAL),
         "spec": {
             "group": "kuma.io",
             "scope": "Namespaced",

@@ -3,7 +3,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshes.kuma.io
 spec:
@@ -58,7 +58,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: zones.kuma.io
 spec:
@@ -101,7 +101,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: dataplanes.kuma.io
 spec:
@@ -372,7 +372,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshservices.kuma.io
 spec:
@@ -502,7 +502,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshzoneaddresses.kuma.io
 spec:
@@ -558,7 +558,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshidentities.kuma.io
 spec:
@@ -821,7 +821,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtrusts.kuma.io
 spec:
@@ -897,7 +897,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtrafficpermissions.kuma.io
 spec:
@@ -1305,7 +1305,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshhttproutes.kuma.io
 spec:
@@ -1988,7 +1988,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtimeouts.kuma.io
 spec:
@@ -2378,7 +2378,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshretries.kuma.io
 spec:
@@ -2745,7 +2745,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshcircuitbreakers.kuma.io
 spec:
@@ -3302,7 +3302,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshratelimits.kuma.io
 spec:
@@ -3700,7 +3700,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshmultizoneservices.kuma.io
 spec:
@@ -3787,7 +3787,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: hostnamegenerators.kuma.io
 spec:
@@ -3900,7 +3900,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshexternalservices.kuma.io
 spec:
@@ -4213,7 +4213,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshpassthroughs.kuma.io
 spec:
@@ -4348,7 +4348,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshfaultinjections.kuma.io
 spec:
@@ -4634,7 +4634,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshhealthchecks.kuma.io
 spec:
@@ -4911,7 +4911,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshloadbalancingstrategies.kuma.io
 spec:
@@ -5271,7 +5271,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtlses.kuma.io
 spec:
@@ -5417,7 +5417,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshaccesslogs.kuma.io
 spec:
@@ -5887,7 +5887,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtcproutes.kuma.io
 spec:
@@ -6078,7 +6078,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshproxypatches.kuma.io
 spec:
@@ -6466,7 +6466,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshopentelemetrybackends.kuma.io
 spec:
@@ -6562,7 +6562,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshtraces.kuma.io
 spec:
@@ -6777,7 +6777,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshmetrics.kuma.io
 spec:
@@ -7031,7 +7031,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: accessroles.kuma.io
 spec:
@@ -7209,7 +7209,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: accessrolebindings.kuma.io
 spec:
@@ -7272,7 +7272,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshjwts.kuma.io
 spec:
@@ -7755,7 +7755,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshglobalratelimits.kuma.io
 spec:
@@ -7977,7 +7977,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: carotations.kuma.io
 spec:
@@ -8049,7 +8049,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: meshgateways.kuma.io
 spec:
@@ -8298,7 +8298,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
-    argocd.argoproj.io/ignore-healthcheck: 'true'
+    argocd.argoproj.io/ignore-healthcheck: "true"
     helm.sh/resource-policy: keep
   name: containerpatches.kuma.io
 spec:

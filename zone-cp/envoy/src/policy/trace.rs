@@ -292,7 +292,7 @@ struct Otel {
 /// Returns a sampler that follows a request's `traceparent`, and otherwise traces a share in millionths.
 fn parent_based_sampler(share: u32) -> TypedExtensionConfig {
     let sampler = |name: &str, config| TypedExtensionConfig {
-        name: format!("envoy.tracers.opentelemetry.samplers.{name}"),
+        name: name.to_owned(),
         typed_config: Some(config),
     };
     let sampling_percentage = fraction(share).default_value;
