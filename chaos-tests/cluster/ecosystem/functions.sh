@@ -193,14 +193,16 @@ spans() {
     END { for (; at in child; at = child[at]) path = path (path ? " > " : "") name[at]; print path }'
 }
 
-# Sends one request with a trace of its own to the gateway, and prints its spans when that of the last application has arrived.
+# Sends one request with a trace of its own to the gateway, and prints its spans when the last ones have arrived.
 trace_one_request() {
   local trace parent=00f067aa0ba902b7 address
   trace=$(openssl rand -hex 16) address=$(shop get gateway edge -o 'jsonpath={.status.addresses[0].value}')
   until curl -sf -d a "http://$address/orders"; do sleep 1; done
+  # The next request of each open connection still has the settings from before the MeshTrace.
+  curl -sSf -d a "http://$address/orders?[1-50]" >/dev/null
   curl -sSf -d a -H "traceparent: 00-$trace-$parent-01" "http://$address/orders"
   for _ in {1..60}; do
-    [[ $(spans "$trace" $parent) != *'> orders.shop' ]] || break
+    [[ $(spans "$trace" $parent) != *'in west > orders.shop' ]] || break
     sleep 1
   done
   spans "$trace" $parent
