@@ -9,6 +9,8 @@ use super::testbed::Route;
 
 /// The number of cancelled calls from which a gateway may take a round for an attack.
 const MANY_CANCELLATIONS: usize = 200;
+/// The concurrent streams of one connection to a gateway. Further calls wait in the client.
+const GATEWAY_STREAMS: usize = 100;
 /// The size of a body that fills no socket.
 const SMALL_BODY: usize = 16_000;
 
@@ -52,7 +54,7 @@ pub(super) fn compare(
     }
     let differences = differences(round, script, direct, meshed);
     let explains = |row: &&str| differences.iter().all(|difference| manual.explains(row, route, difference));
-    match rows(round, script).find(explains) {
+    match rows(round, script, route).find(explains) {
         _ if differences.is_empty() => Comparison::Same,
         Some(row) => Comparison::Explained(row),
         None => Comparison::Wrong(differences.join("; ")),
@@ -127,9 +129,11 @@ fn has_foreign_deadline(round: &Round, call: &CallRecord) -> bool {
 }
 
 /// Yields the names of the manual's rows that are about what this call does.
-fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
+fn rows(round: &Round, script: &Script, route: Route) -> impl Iterator<Item = &'static str> {
     let is_http = round.server.protocol() == Protocol::Http;
     let cancellations = round.scripts.iter().filter(|script| script.cancel.is_some()).count();
+    let has_uploads = round.scripts.iter().any(|script| script.up.is_some());
+    let headers_wait = has_uploads || (route == Route::Gateway && round.scripts.len() > GATEWAY_STREAMS);
     let all = [
         (
             "the application closes its connection before its response is complete",
@@ -154,8 +158,8 @@ fn rows(round: &Round, script: &Script) -> impl Iterator<Item = &'static str> {
         ),
         // Source: <https://github.com/grpc/grpc/issues/19655>.
         (
-            "a client cancels an HTTP/2 stream before it has sent the headers, as gRPC 1.51 for Python can during uploads",
-            round.client == Client::PythonGrpc && cancellations > 0 && round.scripts.iter().any(|script| script.up.is_some()),
+            "a client cancels an HTTP/2 stream before it has sent the headers, as gRPC 1.51 for Python can during uploads, or beyond a gateway's 100 streams",
+            round.client == Client::PythonGrpc && cancellations > 0 && headers_wait,
         ),
         (
             "a client cancels many streams of one HTTP/2 connection",
