@@ -222,7 +222,7 @@ fn of_place(path: &[&str], given: &[&str]) -> WordKind {
         (["rollback"] | ["auth", "can-i"], [_, given @ ..]) => resource(given),
         (["explain"], []) => WordKind::Field,
         (["proxies"], _) => names("dataplanes"),
-        (["zones"], _) | (["zone", "deletions"], []) => names("zones"),
+        (["zones"] | ["zone", "list"], _) | (["zone", "deletions"], []) => names("zones"),
         (["why" | "allow" | "deny"], []) => WordKind::Caller,
         (["why" | "allow" | "deny"], [_]) | (["tap" | "top" | "traffic"], []) => names("meshservices"),
         (["context", "use" | "remove"], []) => WordKind::Context,

@@ -1,4 +1,4 @@
-//! Hints for users who type a command of kubectl, kumactl or istioctl that has another name in ursactl.
+//! Hints for users who type a command, a flag or a type of kubectl, kumactl or istioctl that has another name in ursactl.
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, each with a hint about its equivalent.
@@ -6,11 +6,11 @@ const HINTS: [(&[&str], &str); 12] = [
     (
         &["logs", "log"],
         "the log of a proxy is where it runs: `journalctl`, or `kubectl logs POD -c kuma-sidecar`. `ursactl events proxy NAME` says what the \
-         control plane knows, `ursactl inspect proxy NAME --log-level debug` makes Envoy log more",
+         control plane knows, `ursactl describe proxy NAME --log-level debug` makes Envoy log more",
     ),
     (
         &["metrics", "stats"],
-        "`ursactl inspect proxy NAME --type stats` shows the statistics of a proxy",
+        "`ursactl describe proxy NAME --type stats` shows the statistics of a proxy",
     ),
     (
         &["wait"],
@@ -27,11 +27,12 @@ const HINTS: [(&[&str], &str); 12] = [
     ),
     (
         &["undo"],
-        "`ursactl history` shows what was changed, and `ursactl rollback REVISION` rolls it back",
+        "`ursactl history` shows what was changed, and `ursactl rollback REVISION` rolls it back. `ursactl rollout abort` rolls back a \
+         running rollout",
     ),
     (
         &["proxy-config", "pc"],
-        "`ursactl inspect proxy NAME --type config-dump`, `clusters` or `certs` shows what its Envoy has",
+        "`ursactl describe proxy NAME --type config-dump`, `clusters` or `certs` shows what its Envoy has",
     ),
     (
         &["authz", "x", "experimental"],
@@ -45,16 +46,47 @@ const HINTS: [(&[&str], &str); 12] = [
     (&["export"], "`ursactl get TYPE -o yaml` writes what `apply` takes"),
 ];
 
-/// Returns the hint for an unknown subcommand that another tool has.
+/// Flags of kubectl, each with a hint for the commands that lack it.
+const FLAG_HINTS: [(&[&str], &str); 2] = [
+    (
+        &["-n", "--namespace"],
+        "this command takes no namespace. Change the resources of a namespace with kubectl; `ursactl get TYPE -n NAMESPACE` lists them",
+    ),
+    (
+        &["-o", "--output", "--json"],
+        "this command has one output format. `ursactl get TYPE -o yaml` prints resources",
+    ),
+];
+
+/// Words that users give to `get` although they are no types, each with the command to use.
+const TYPE_HINTS: [(&[&str], &str); 5] = [
+    (&["pod", "pods", "po"], "`ursactl get proxies` lists the Pods that have a sidecar"),
+    (&["node", "nodes"], "`ursactl cluster status` shows the nodes of the control plane"),
+    (&["token", "tokens"], "`ursactl token list` shows the tokens"),
+    (&["context", "contexts"], "`ursactl context list` shows the contexts"),
+    (&["policy", "policies"], "`ursactl get policies` shows the type of each policy"),
+];
+
+fn find(hints: &[(&[&str], &'static str)], word: &str) -> Option<&'static str> {
+    hints.iter().find(|(words, _)| words.contains(&word)).map(|(_, hint)| *hint)
+}
+
+/// Returns the hint for an unknown subcommand or flag that another tool has.
 pub(crate) fn of(error: &clap::Error) -> Option<&'static str> {
-    if error.kind() != ErrorKind::InvalidSubcommand {
-        return None;
-    }
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
-        return None;
+    let (hints, context) = match error.kind() {
+        ErrorKind::InvalidSubcommand => (&HINTS[..], ContextKind::InvalidSubcommand),
+        ErrorKind::UnknownArgument => (&FLAG_HINTS[..], ContextKind::InvalidArg),
+        _ => return None,
     };
-    let known = HINTS.iter().find(|(words, _)| words.contains(&word.as_str()));
-    known.map(|(_, hint)| *hint)
+    match error.get(context)? {
+        ContextValue::String(word) => find(hints, word),
+        _ => None,
+    }
+}
+
+/// Returns the hint for a word that is no resource type.
+pub(crate) fn of_type(word: &str) -> Option<&'static str> {
+    find(&TYPE_HINTS, word)
 }
 
 #[cfg(test)]
@@ -72,5 +104,13 @@ mod tests {
         }
         let unknown = Cli::try_parse_from(["ursactl", "gett"]).err().unwrap();
         assert_eq!(of(&unknown), None);
+    }
+
+    #[test]
+    fn hints_explain_a_missing_flag_of_kubectl() {
+        for (flag, text) in [("-n", "no namespace"), ("--output=json", "one output format")] {
+            let error = Cli::try_parse_from(["ursactl", "edit", "mt/a", flag]).err().unwrap();
+            assert!(of(&error).is_some_and(|hint| hint.contains(text)), "{error}");
+        }
     }
 }

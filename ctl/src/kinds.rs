@@ -1,5 +1,6 @@
 //! The resource types of a control plane, and their lookup by name, plural or short name: `MeshTimeout`, `meshtimeouts`, `mt`.
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use ursa_api::kuma_2;
 pub(crate) use ursa_client::part;
 use ursa_ctl_client::client::BlockingClient;
@@ -15,7 +16,7 @@ const NEAR: usize = 3;
 const MIN_SIMILARITY: f64 = 0.75;
 
 /// A type, as `GET /_resources` describes it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Kind {
     pub name: String,
@@ -25,7 +26,7 @@ pub(crate) struct Kind {
     pub singular_display_name: String,
     pub plural_display_name: String,
     pub short_name: String,
-    pub policy: Option<serde_json::Value>,
+    pub policy: Option<Value>,
 }
 
 /// One resource, or all of a type in a mesh.
@@ -40,29 +41,43 @@ pub(crate) struct Target {
 pub(crate) struct Kinds(Vec<Kind>);
 
 impl Target {
-    /// Resolves a display name, or `NAME.NAMESPACE`, to the stored name. At the global control plane, a resource from a zone has a longer name
-    /// than the one its author gave it.
-    pub(crate) fn locate(mut self, client: &mut BlockingClient) -> Result<Self> {
-        let Some(name) = self.name.clone() else { return Ok(self) };
-        if client.find(&self.kind.item(&self.mesh, &name))?.is_some() {
+    /// Resolves `[ZONE/]NAME[.NAMESPACE]` to the stored name. At the global control plane, a resource from a zone has a longer name than the one
+    /// its author gave it. `namespace` applies to a name without its own. A service's name may end in `:PORT`, which selects nothing.
+    pub(crate) fn locate(mut self, client: &mut BlockingClient, namespace: Option<&str>) -> Result<Self> {
+        let Some(given) = self.name.clone() else { return Ok(self) };
+        let (zone, name) = given.split_once('/').unwrap_or(("", &given));
+        let with_port = name.rsplit_once(':').filter(|_| self.kind.name.ends_with("Service"));
+        let name = with_port.map_or(name, |(name, _)| name);
+        let namespace = namespace.filter(|_| self.kind.is_in_mesh()).unwrap_or_default();
+        let fits = |one: Value| ["", label(&one, ZONE)].contains(&zone) && ["", label(&one, NAMESPACE)].contains(&namespace);
+        if client.find(&self.kind.item(&self.mesh, name))?.is_some_and(fits) {
+            self.name = Some(name.to_owned());
             return Ok(self);
         }
         let list = self.kind.list(&self.mesh);
-        let named = |name: &str| format!("{list}?filter%5Blabels.kuma.io%2Fdisplay-name%5D={}", part(name));
-        let title = self.kind.title(&self.mesh, &name);
-        let mut found = client.list(&named(&name), SAME_NAME).map_err(|error| error.about(&title))?;
+        let mut title = self.kind.title(&self.mesh, name);
+        for (what, value) in [("namespace", namespace), ("zone", zone)] {
+            title.extend((!value.is_empty()).then(|| format!(" in {what} {value}")));
+        }
+        let mut named = |name: &str, namespace: &str| {
+            let mut path = format!("{list}?filter%5Blabels.kuma.io%2Fdisplay-name%5D={}", part(name));
+            for (label, value) in [(NAMESPACE, namespace), (ZONE, zone)] {
+                path.extend((!value.is_empty()).then(|| format!("&filter%5Blabels.{}%5D={}", part(label), part(value))));
+            }
+            client.list(&path, SAME_NAME).map_err(|error| error.about(&title))
+        };
+        let mut found = named(name, namespace)?;
         if let Some((short, namespace)) = name
             .rsplit_once('.')
             .filter(|(short, namespace)| found.is_empty() && ![short, namespace].contains(&&""))
         {
-            let path = format!("{}&filter%5Blabels.{}%5D={}", named(short), part(NAMESPACE), part(namespace));
-            found = client.list(&path, SAME_NAME).map_err(|error| error.about(&title))?;
+            found = named(short, namespace)?;
         }
         match found.as_slice() {
             [] => {
                 // Suggest resources with similar names. Users often type a workload's name, such as `web`, instead of the proxy's name,
                 // such as `web-1`.
-                let near = client.list(&format!("{list}?name={}", part(&name)), NEAR);
+                let near = client.list(&format!("{list}?name={}", part(name)), NEAR);
                 let near: Vec<String> = near.iter().flatten().map(|one| meta(one).name.to_owned()).collect();
                 let hint = match near.as_slice() {
                     [] => String::new(),
@@ -84,7 +99,7 @@ impl Target {
                 });
                 let names: Vec<String> = names.collect();
                 Err(Error::usage(format!(
-                    "there are several of the name {name:?}: {}",
+                    "there are several of the name {name:?}: {}. Name one as [ZONE/]NAME[.NAMESPACE]",
                     names.join(", ")
                 )))
             }
@@ -226,6 +241,9 @@ impl Kinds {
             return Ok(kind);
         }
         refuse_kuma_2(word)?;
+        if let Some(hint) = crate::hints::of_type(&wanted) {
+            return Err(Error::usage(format!("there is no type {word:?}; {hint}")));
+        }
         let likeness = |kind: &Kind| {
             kind.words()
                 .iter()

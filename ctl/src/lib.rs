@@ -8,9 +8,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 
 mod access;
+mod arguments;
 mod clusters;
 mod commands;
 mod completion;
@@ -19,10 +20,13 @@ mod documents;
 mod durations;
 mod format;
 mod health;
+mod help;
 mod hints;
 mod jsonpath;
 mod kinds;
 mod lifted_denials;
+mod namespace;
+mod output;
 mod plan;
 mod report;
 mod resource;
@@ -41,6 +45,7 @@ use commands::{
     inspect, install, lock, pair::AllowDenyFlags, rollout, suggest, support_bundle, tap, token, top, traffic, uninstall, upgrade, why,
     zones,
 };
+use output::OutputArgs;
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::version;
@@ -48,10 +53,15 @@ use ursa_runtime::version;
 /// Manage Ursa's control planes.
 #[derive(Parser)]
 #[command(name = "ursactl", version = version::TEXT, arg_required_else_help = true, disable_help_subcommand = true)]
-#[command(after_help = "Begin with `ursactl install KUBECTL-CONTEXT`, or with `ursactl login HOST:PORT --ca-file FILE --token-file FILE`.")]
+#[command(after_help = "\
+Begin with `ursactl install KUBECTL-CONTEXT`, or with `ursactl login HOST:PORT --ca-file FILE --token-file FILE`.
+Name a service as [ZONE/]NAME[.NAMESPACE][:PORT]. `ursactl COMMAND -h` shows flags and examples.")]
 pub struct Cli {
     #[command(flatten)]
     early: Early,
+    /// A namespace before the command; [`arguments::parse`] passes it on.
+    #[arg(short = 'n', long = "namespace", id = "early_namespace", hide = true)]
+    _namespace: Option<String>,
     #[command(subcommand)]
     pub command: CtlCommand,
 }
@@ -75,9 +85,9 @@ pub(crate) struct Early {
 
 #[derive(Subcommand)]
 pub enum CtlCommand {
-    /// Show resources as a table, YAML or JSON
+    /// List services, proxies, policies or other resources
     Get(get::GetArgs),
-    /// Show the details of a resource and, if it does not work, the reason
+    /// Show a resource in detail: its health, its policies, or a proxy's Envoy
     Describe(describe::DescribeArgs),
     /// Create or update resources from files
     Apply(apply::ApplyArgs),
@@ -97,45 +107,46 @@ pub enum CtlCommand {
     Lock(lock::LockNamespaceArgs),
     /// Let a caller call a service, and wait until that is in effect
     Allow(allow::AllowArgs),
-    /// Forbid a caller to call a service, or all services, whatever else allows it, and wait until that is in effect everywhere
+    /// Forbid a caller to call one service or all, whatever else allows it
     Deny(deny::DenyArgs),
     /// Show and control rollouts: changes that go to the zones in waves
     #[command(subcommand)]
     Rollout(rollout::RolloutCommand),
     /// Show who calls whom, what fails, and which change caused it
-    Traffic(traffic::TrafficArgs),
-    /// Like `traffic`, refreshed every 2 seconds; or the calls to a service by path, instance or caller
-    Top(top::TopArgs),
+    Traffic(top::TrafficViewArgs),
+    /// Like `traffic --watch`
+    Top(top::TrafficViewArgs),
     /// Show the single requests and connections to a service, as they happen
     Tap(tap::TapArgs),
     /// List and acknowledge alarms: bad calls, failed checks and rollbacks
     #[command(aliases = ["alarm", "alerts"])]
     Alarms(alarms::AlarmsArgs),
-    /// Suggest permissions, timeouts, or the services and outside hosts that each workload needs to reach, based on the last week's calls
+    /// Suggest permissions, timeouts and other policies from the last week's calls
     Suggest(suggest::SuggestArgs),
     /// Show or follow events
     Events(events::EventsArgs),
     /// Serve the control plane's GUI to a browser on this machine
     #[command(alias = "dashboard")]
     Gui(gui::GuiArgs),
-    /// Show the zones: whether they are connected and have the newest changes
+    /// Like `zone list`
     Zones(zones::ZonesArgs),
-    /// Enroll, drain or undrain a zone, or handle its pending deletions
+    /// List, enroll or drain zones, or handle their pending deletions
     #[command(subcommand)]
     Zone(zones::ZoneCommand),
-    /// Show whether each proxy is connected and, if it is not, the reason
+    /// Like `get proxies`; with --forget, it drops lost proxies
     #[command(aliases = ["dataplanes", "proxy-status", "ps"])]
     Proxies(get::ProxiesArgs),
-    /// Check whether a proxy can call a service; if not, show where the call fails and how to fix it
+    /// Check whether a call works; if not, show where it fails and how to fix it
     Why(why::WhyArgs),
     /// Run a program of yours in the running demo, with a sidecar; needs no root
     Run(commands::run::RunWorkloadArgs),
     /// Check the control plane, its zones and its proxies, and suggest fixes
     #[command(alias = "analyze")]
     Check(check::CheckArgs),
-    /// Write one file with checks, events, versions, settings and proxies' configuration, without secrets
+    /// Write one file with checks, events and settings, without secrets
     SupportBundle(support_bundle::SupportBundleArgs),
-    /// Show who may call whom, and which policy decides it
+    /// Like `describe --type policies`
+    #[command(mut_arg("view", |view| view.default_value("policies")))]
     Inspect(inspect::InspectArgs),
     /// Show who changed what
     History(history::HistoryArgs),
@@ -156,7 +167,7 @@ pub enum CtlCommand {
     /// Check an upgrade, and upgrade the clusters and the proxies
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Move the proxies of a running Kuma 2 to Ursa, one at a time
+    /// Like the subcommands of `migrate`
     #[command(subcommand)]
     Move(commands::moving::MoveCommand),
     /// Install and manage Ursa on this machine: a control plane or sidecars
@@ -170,7 +181,7 @@ pub enum CtlCommand {
     /// Show the types of resources that the control plane has
     #[command(alias = "api-resources")]
     Types(get::ApiResourcesArgs),
-    /// Convert the files of Kuma 2, and report what changes; needs no control plane
+    /// Come from Kuma 2: convert its files, and move its proxies one at a time
     Migrate(commands::migrate::MigrateArgs),
     /// Describe a type of resource and its fields; needs no control plane
     Explain(explain::ExplainArgs),
@@ -195,6 +206,8 @@ pub struct VersionArgs {
     #[arg(long)]
     client: bool,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     access: ConnectionArgs,
 }
 
@@ -203,12 +216,20 @@ impl CtlCommand {
     fn with(mut self, early: Early) -> Self {
         let only_shows = matches!(
             self,
-            Self::Get(_) | Self::Describe(_) | Self::Zones(_) | Self::Why(_) | Self::History(_) | Self::SupportBundle(_)
+            Self::Get(_)
+                | Self::Describe(_)
+                | Self::Zones(_)
+                | Self::Zone(zones::ZoneCommand::List(_))
+                | Self::Why(_)
+                | Self::History(_)
+                | Self::SupportBundle(_)
         ) || matches!(&self, Self::Alarms(alarms) if alarms.only_shows())
             || matches!(&self, Self::Proxies(proxies) if !proxies.forget);
         let place: Option<&mut MeshArgs> = match &mut self {
             Self::Get(get::GetArgs { place, .. })
-            | Self::Describe(describe::DescribeArgs { place, .. })
+            | Self::Describe(describe::DescribeArgs {
+                inspect: inspect::InspectArgs { place, .. },
+            })
             | Self::Apply(apply::ApplyArgs { place, .. })
             | Self::Diff(apply::DiffArgs { place, .. })
             | Self::Edit(edit::EditArgs { place, .. })
@@ -224,9 +245,12 @@ impl CtlCommand {
                 ..
             })
             | Self::Events(events::EventsArgs { place, .. })
-            | Self::Traffic(traffic::TrafficArgs { place, .. })
+            | Self::Traffic(top::TrafficViewArgs {
+                traffic: traffic::TrafficArgs { place, .. },
+                ..
+            })
             | Self::Tap(tap::TapArgs { place, .. })
-            | Self::Top(top::TopArgs {
+            | Self::Top(top::TrafficViewArgs {
                 traffic: traffic::TrafficArgs { place, .. },
                 ..
             })
@@ -242,7 +266,7 @@ impl CtlCommand {
             Self::Rollout(rollout) => Some(rollout.place()),
             Self::Upgrade(upgrade::UpgradeCommand::Proxies(proxies)) => Some(&mut proxies.place),
             Self::Ca(ca) => Some(ca.place()),
-            Self::Move(step) => Some(step.place()),
+            Self::Move(step) | Self::Migrate(commands::migrate::MigrateArgs { step: Some(step), .. }) => Some(step.place()),
             _ => None,
         };
         if let Some(place) = place {
@@ -258,7 +282,7 @@ impl CtlCommand {
             | Self::Complete(completion::CompleteArgs { access, .. }) => access,
             Self::Zones(zones::ZonesArgs { access, .. })
             | Self::Gui(gui::GuiArgs { access, .. })
-            | Self::Types(get::ApiResourcesArgs { access })
+            | Self::Types(get::ApiResourcesArgs { access, .. })
             | Self::Version(VersionArgs { access, .. }) => access,
             Self::Alarms(alarms) => alarms.access(early.mesh.clone()),
             Self::Token(token) => token.access(),
@@ -285,7 +309,7 @@ impl CtlCommand {
 
 /// Parses the command line. Exits if it is invalid or only asks for help.
 pub fn parse() -> Cli {
-    Cli::try_parse().unwrap_or_else(|mut error| {
+    arguments::parse(std::env::args_os().collect()).unwrap_or_else(|mut error| {
         // clap shows a flag that the environment has set as if it were required.
         if let Some(usage) = error.get(clap::error::ContextKind::Usage).map(ToString::to_string) {
             let usage = usage.replace(" --config <FILE>", "");
@@ -348,7 +372,7 @@ fn dispatch(command: &CtlCommand) -> Result<()> {
         CtlCommand::Events(events) => events.run(),
         CtlCommand::Traffic(traffic) => traffic.run(),
         CtlCommand::Tap(tap) => tap.run(),
-        CtlCommand::Top(top) => top.run(),
+        CtlCommand::Top(top) => top.watch(),
         CtlCommand::Alarms(alarms) => alarms.run(),
         CtlCommand::Suggest(suggest) => suggest.run(),
         CtlCommand::Gui(gui) => gui.run(),
@@ -375,34 +399,25 @@ fn dispatch(command: &CtlCommand) -> Result<()> {
         CtlCommand::Explain(explain) => explain.run(),
         CtlCommand::Completion(completion) => completion.run(),
         CtlCommand::Complete(complete) => complete.run(),
-        CtlCommand::Help { words } => help(words),
+        CtlCommand::Help { words } => help::show(words),
         CtlCommand::Version(version) => version.run(),
         // `ursactl vm` prints its own messages and has its own exit codes.
         CtlCommand::Vm(_) => Ok(()),
     }
 }
 
-/// Prints the long help of a command, as `--help` does.
-fn help(words: &[String]) -> Result<()> {
-    let mut command = Cli::command();
-    command.build();
-    let mut path = "ursactl".to_owned();
-    for word in words {
-        let found = command.find_subcommand(word).cloned();
-        command = found.ok_or_else(|| Error::usage(format!("there is no command {path} {word}; `ursactl help` lists all")))?;
-        path += &format!(" {}", command.get_name());
-    }
-    print(&command.bin_name(path).render_long_help().to_string())
-}
-
 impl VersionArgs {
     fn run(&self) -> Result<()> {
-        print(&format!("ursactl {}\n", version::TEXT))?;
-        if self.client {
-            return Ok(());
-        }
         // Without a control plane, print only this program's version.
-        let Ok(mut client) = self.access.open() else { return Ok(()) };
+        let client = (!self.client).then(|| self.access.open().ok()).flatten();
+        if self.output.is_data() {
+            let index = client.map(|mut client| client.get("/")).transpose()?;
+            return self
+                .output
+                .print(&serde_json::json!({"ursactl": version::TEXT, "controlPlane": index}));
+        }
+        print(&format!("ursactl {}\n", version::TEXT))?;
+        let Some(mut client) = client else { return Ok(()) };
         let index: ursa_api::index::ApiIndex = client.read_as("/")?;
         let (reported, address) = (safe(&index.version), client.address());
         print(&match reported.rsplit_once(".ursa.") {

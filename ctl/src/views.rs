@@ -3,18 +3,23 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use serde_json::Value;
+use time::OffsetDateTime;
 use ursa_ctl_client::client::typed;
+use ursa_model::kind::enrolment::{Enrolment, EnrolmentPurpose};
 use ursa_model::kind::mesh_service::MeshServiceStatus;
 use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch, SpiffeIdMatchType};
 use ursa_model::kind::rollout::{RolloutPhase, RolloutStatus};
 use ursa_model::{Labels, kind::mesh_identity::MeshIdentityStatus};
 
-use crate::durations::age;
+use crate::durations::{self, age};
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::resource::{NAMESPACE, ZONE, display_name, label, labels, meta, reported_workload, status};
+use crate::resource::{NAMESPACE, ZONE, display_name, label, labels, meta, reported_workload, spec, status};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
+
+/// The name of the made-up type under which one table shows policies of all types.
+pub(crate) const ANY_POLICY: &str = "Policy";
 
 /// The status of a rollout as text, which can be read even if a newer version adds a phase.
 #[derive(Default, Deserialize)]
@@ -63,6 +68,8 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
         "MeshInsight" => &["PROXIES", "AGE"],
         "MeshIdentity" => &["READY", "ZONE", "AGE", "WHY"],
         "Rollout" => &["STATUS", "AGE", "WHY"],
+        "Enrolment" => &["AGE", "FOR", "EXPIRES", "USED"],
+        ANY_POLICY => &["TYPE", "TARGET", "ZONE", "AGE"],
         _ if kind.policy.is_some() => &["TARGET", "ZONE", "AGE"],
         _ => &["ZONE", "AGE"],
     };
@@ -118,6 +125,7 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "NAME") if has_display_name(kind) => display_name(resource).into(),
         (_, "NAME" | "STORED-NAME") => meta(resource).name.into(),
         (_, "NAMESPACE") => label(resource, NAMESPACE).into(),
+        (_, "TYPE") => meta(resource).kind.into(),
         (_, "MESH") => meta(resource).mesh.into(),
         (_, "ZONE") => label(resource, ZONE).into(),
         (_, "AGE") => age(meta(resource).creation_time).into(),
@@ -129,6 +137,10 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "TARGET") => target(resource).into(),
         (_, "DECISION") => decision(resource),
         (_, "CALLERS") => callers(resource).into(),
+        ("Enrolment", _) => spec(resource)
+            .map(|spec| enrolment_field(&spec, column, OffsetDateTime::now_utc()))
+            .unwrap_or_default()
+            .into(),
         ("Rollout", "STATUS") => status(resource).map_or_else(
             || StatusText::of(resource).phase.into(),
             |status: RolloutStatus| phase(status.phase),
@@ -146,6 +158,30 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "READY") => ready(resource),
         (_, "WHY") => of_conditions(resource).join("; ").into(),
         _ => Cell::default(),
+    }
+}
+
+/// Computes a cell of an enrolment token: what it admits, when it expires, or who has used it.
+fn enrolment_field(enrolment: &Enrolment, column: &str, now: OffsetDateTime) -> String {
+    let name = &enrolment.name;
+    match column {
+        "FOR" => match (enrolment.purpose, &enrolment.mesh) {
+            (EnrolmentPurpose::Zone, _) => format!("zone {name}"),
+            (EnrolmentPurpose::Workload, Some(mesh)) => format!("workload {mesh}/{name}"),
+            (EnrolmentPurpose::Workload, None) => format!("workload {name}"),
+        },
+        "EXPIRES" => match durations::parse(&enrolment.expires).filter(|end| *end > now) {
+            Some(end) => format!("in {}", durations::short(end - now)),
+            None => "expired".to_owned(),
+        },
+        "USED" => match (&enrolment.used, enrolment.machines) {
+            (Some(used), _) if used.from.is_empty() => "yes".to_owned(),
+            (Some(used), _) => format!("yes, from {}", used.from),
+            // Each machine that joins with such a token gets its own Enrolment.
+            (None, Some(machines)) => format!("reusable, by {machines} machines"),
+            (None, None) => "no".to_owned(),
+        },
+        _ => String::new(),
     }
 }
 
@@ -266,6 +302,19 @@ mod tests {
             let expected = [Some(shown), Some("shop"), stored].map(|text| text.map(Cell::from));
             assert_eq!(["NAME", "NAMESPACE", "STORED-NAME"].map(cell), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn enrolment_shows_what_it_admits_its_expiry_and_its_use() {
+        let now = durations::parse("2030-01-31T11:30:00Z").unwrap();
+        let row = |spec: Value| ["FOR", "EXPIRES", "USED"].map(|column| enrolment_field(&typed(&spec).unwrap(), column, now));
+        let mut spec = json!({"purpose": "zone", "name": "lab", "digest": "", "expires": "2030-01-31T12:00:00Z"});
+        assert_eq!(row(spec.clone()), ["zone lab", "in 30m", "no"]);
+        (spec["purpose"], spec["mesh"], spec["machines"]) = (json!("workload"), json!("shop"), json!(5));
+        assert_eq!(row(spec.clone()), ["workload shop/lab", "in 30m", "reusable, by 5 machines"]);
+        spec["expires"] = json!("2030-01-31T11:00:00Z");
+        spec["used"] = json!({"installation": "a", "at": "2030-01-31T10:00:00Z", "from": "10.0.0.7"});
+        assert_eq!(row(spec), ["workload shop/lab", "expired", "yes, from 10.0.0.7"]);
     }
 
     #[test]

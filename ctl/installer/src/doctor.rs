@@ -30,6 +30,9 @@ pub struct DoctorArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: DoctorFormat,
+    /// Short for `-o json`
+    #[arg(long, conflicts_with = "output")]
+    pub json: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -117,7 +120,7 @@ pub(crate) fn doctor(arguments: &DoctorArgs) -> Result<()> {
         redirection(&mut findings, redirection_state().as_ref());
     }
     machine(&mut findings);
-    print_findings(&findings.0, arguments.output)
+    print_findings(&findings.0, if arguments.json { DoctorFormat::Json } else { arguments.output })
 }
 
 fn print_findings(findings: &[Finding], output: DoctorFormat) -> Result<()> {

@@ -11,13 +11,14 @@ use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::{CheckFinding, CheckStatus};
 
-use super::why::Form;
 use crate::access::ConnectionArgs;
 use crate::durations::age;
 use crate::kinds::part;
-use crate::terminal::{Colour, Paint, line, note, print, print_data, warn, width};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
+use crate::terminal::{Colour, Paint, line, note, print, warn, width};
 use crate::wait::duration;
-use crate::{report, resource, text::wrap};
+use crate::{report, text::wrap};
 
 const NO_RECEIVER: &str = "no receiver gets notifications: set `notifications.receivers` at the global control plane";
 
@@ -29,9 +30,8 @@ pub struct AlarmsArgs {
     /// Also show the alarms that were resolved in the last hour
     #[arg(long)]
     all: bool,
-    /// Output format
-    #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
-    output: Form,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     access: ConnectionArgs,
 }
@@ -70,6 +70,8 @@ enum Action {
         /// Only in this zone
         #[arg(long, value_name = "NAME")]
         zone: Option<String>,
+        #[command(flatten)]
+        namespace: NamespaceArg,
         /// Only in this mesh
         #[arg(short, long, value_name = "NAME")]
         mesh: Option<String>,
@@ -116,16 +118,18 @@ impl AlarmsArgs {
     pub fn run(&self) -> Result<()> {
         let answer = match &self.action {
             Some(Action::Accept(accept)) => return accept.run(),
-            None => return self.list(),
+            None => return list(&self.access, self.all, self.output),
             Some(Action::Test { access }) => return test(access),
             Some(Action::Silence {
                 name,
                 time,
                 zone,
+                namespace,
                 mesh,
                 comment,
                 access,
             }) => {
+                let name = namespace.qualify_optional(name.as_deref())?;
                 let request = json!({"name": name, "zone": zone, "mesh": mesh, "seconds": time.as_secs(), "comment": comment});
                 return print(&describe(&typed(&post(access, "_silences", Some(&request))?)?));
             }
@@ -145,44 +149,45 @@ impl AlarmsArgs {
         };
         print(&render(&typed(&answer)?, width(), Paint::stdout()))
     }
+}
 
-    fn list(&self) -> Result<()> {
-        let mut answer = read(&mut self.access.open()?)?;
-        if let Some(items) = answer.get_mut("items").and_then(Value::as_array_mut) {
-            items.retain(|alarm| self.all || alarm.get("ended").is_none());
-        }
-        if self.output == Form::Json {
-            return print_data(&resource::json(&answer)?);
-        }
-        let list: AlarmList = typed(&answer)?;
-        print(&Vec::from_iter(list.items.iter().map(|alarm| render(alarm, width(), Paint::stdout()))).join("\n"))?;
-        if list.items.is_empty() {
-            note(if list.missing.is_empty() {
-                "There is no alarm."
-            } else {
-                "No alarm is known."
-            });
-        }
-        print(&String::from_iter(list.silences.iter().map(describe)))?;
-        if list.unlisted > 0 {
-            warn(&format!("{} more problems are not listed", list.unlisted));
-        }
-        for missing in &list.missing {
-            warn(&format!("zone {} may have further problems: {}", missing.zone, missing.reason));
-        }
-        for AlarmReceiverState { name, problem, warning } in &list.receivers {
-            if let Some(warning) = warning {
-                warn(warning);
-            }
-            if let Some(problem) = problem {
-                warn(&format!("notifications do not reach {name}: {problem}"));
-            }
-        }
-        if list.receivers.is_empty() {
-            warn(NO_RECEIVER);
-        }
-        Ok(())
+/// Prints the alarms. `all` includes those that have ended.
+pub(super) fn list(access: &ConnectionArgs, all: bool, output: OutputArgs) -> Result<()> {
+    let mut answer = read(&mut access.open()?)?;
+    if let Some(items) = answer.get_mut("items").and_then(Value::as_array_mut) {
+        items.retain(|alarm| all || alarm.get("ended").is_none());
     }
+    if output.is_data() {
+        return output.print(&answer);
+    }
+    let list: AlarmList = typed(&answer)?;
+    print(&Vec::from_iter(list.items.iter().map(|alarm| render(alarm, width(), Paint::stdout()))).join("\n"))?;
+    if list.items.is_empty() {
+        note(if list.missing.is_empty() {
+            "There is no alarm."
+        } else {
+            "No alarm is known."
+        });
+    }
+    print(&String::from_iter(list.silences.iter().map(describe)))?;
+    if list.unlisted > 0 {
+        warn(&format!("{} more problems are not listed", list.unlisted));
+    }
+    for missing in &list.missing {
+        warn(&format!("zone {} may have further problems: {}", missing.zone, missing.reason));
+    }
+    for AlarmReceiverState { name, problem, warning } in &list.receivers {
+        if let Some(warning) = warning {
+            warn(warning);
+        }
+        if let Some(problem) = problem {
+            warn(&format!("notifications do not reach {name}: {problem}"));
+        }
+    }
+    if list.receivers.is_empty() {
+        warn(NO_RECEIVER);
+    }
+    Ok(())
 }
 
 fn length_of_silence(text: &str) -> std::result::Result<Duration, String> {

@@ -14,10 +14,10 @@ use crate::wait::Until;
 
 #[derive(Args, Clone, Debug)]
 pub struct AllowArgs {
-    /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone. `outside` means all callers without a sidecar
+    /// A workload or a service, as [ZONE/]NAME[.NAMESPACE], or a SPIFFE ID. `outside` means all callers without a sidecar
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     caller: String,
-    /// The service: `orders`, `orders.shop`, `west/orders`, or `orders:8080` for one port
+    /// The service, as [ZONE/]NAME[.NAMESPACE][:PORT]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
     #[command(flatten)]
@@ -79,6 +79,12 @@ impl AllowArgs {
     }
 
     pub fn run(&self) -> Result<()> {
+        let [caller, service] = [&self.caller, &self.service].map(|name| self.flags.namespace.qualify(name));
+        let flags = self.flags.clone();
+        Self { caller, service, flags }.write()
+    }
+
+    fn write(&self) -> Result<()> {
         let Self { caller, service, flags } = self;
         let context = flags.place.access.resolve()?;
         let (mut client, mesh) = flags.place.open_with(&context)?;

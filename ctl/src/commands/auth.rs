@@ -1,12 +1,13 @@
 //! `ursactl auth`: shows the user's identity and permissions. The subcommands follow kubectl's.
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use serde_json::{Value, json};
 use ursa_api::index::{CurrentUserAccess, WhoAmI};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use crate::access::{ConnectionArgs, MeshArgs};
 use crate::kinds::{Kinds, part};
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, note, print, width};
 
@@ -20,6 +21,8 @@ pub enum AuthCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct WhoamiArgs {
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     access: ConnectionArgs,
 }
@@ -80,6 +83,12 @@ impl WhoamiArgs {
     fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let user: WhoAmI = client.read_as("/who-am-i")?;
+        if self.output.is_data() {
+            let access = client.find("/who-am-i/access")?;
+            return self
+                .output
+                .print(&json!({"name": user.name, "groups": user.groups, "access": access}));
+        }
         print(&format!("{}\ngroups: {}\n", line(&user.name), line(&user.groups.join(", "))))?;
         let Some(access) = client.find("/who-am-i/access")? else {
             return Ok(());

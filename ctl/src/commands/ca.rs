@@ -13,9 +13,9 @@ use ursa_questions::survey::IdentityCaStatus;
 use super::apply::warnings;
 use crate::access::MeshArgs;
 use crate::kinds::part;
-use crate::resource;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, note, print, print_data, safe, width};
+use crate::terminal::{Paint, note, print, safe, width};
 
 /// Poll interval of `--follow`.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -34,9 +34,8 @@ pub enum CaCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct CaStatusArgs {
-    /// Print the API response as JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     place: MeshArgs,
 }
@@ -116,8 +115,8 @@ impl CaStatusArgs {
     fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let answer = authorities(&mut client, &mesh)?;
-        if self.json {
-            return print_data(&resource::json(&answer)?);
+        if self.output.is_data() {
+            return self.output.print(&answer);
         }
         let mut table = Table::new(["IDENTITY", "ZONE", "CA", "EXPIRES", "PROXIES", "DETAILS"]).with_text();
         let authorities: MeshCaStatus = typed(&answer)?;

@@ -22,12 +22,12 @@ use ursa_diagnosis::health::NamedHealth;
 use ursa_diagnosis::{CheckFinding, CheckStatus};
 use ursa_runtime::clock::{ClockSkew, now_ms};
 
-use super::why::Form;
 use crate::access::ConnectionArgs;
 use crate::health::Overview;
+use crate::output::OutputArgs;
 use crate::report::render;
-use crate::resource::{display_name, json as as_json};
-use crate::terminal::{Colour, Paint, print, print_data, warn, width};
+use crate::resource::display_name;
+use crate::terminal::{Colour, Paint, print, warn, width};
 
 mod clocks;
 mod credentials;
@@ -40,9 +40,8 @@ pub struct CheckArgs {
     /// Also check the production checklist, as far as a program can
     #[arg(long)]
     production: bool,
-    /// Output format
-    #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
-    output: Form,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub access: ConnectionArgs,
 }
@@ -334,11 +333,9 @@ impl CheckArgs {
             found.extend(production::checks(&context)?);
         }
         let has_failed = found.iter().any(|check| check.finding.verdict == CheckStatus::Failed);
-        match self.output {
-            Form::Json => {
-                print_data(&as_json(&json!({"ok": !has_failed, "checks": found}))?)?;
-            }
-            Form::Text => print(&(text(&found) + if self.production { production::BY_HAND } else { "" }))?,
+        match self.output.is_data() {
+            true => self.output.print(&json!({"ok": !has_failed, "checks": found}))?,
+            false => print(&(text(&found) + if self.production { production::BY_HAND } else { "" }))?,
         }
         match has_failed {
             true => Err(Error::new(FailureExitCode::No, "a check has failed")),

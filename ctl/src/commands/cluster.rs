@@ -10,9 +10,9 @@ use ursa_ctl_client::error::Result;
 
 use crate::access::ConnectionArgs;
 use crate::durations::short;
-use crate::resource::json as as_json;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, confirm, line, note, print, print_data, width};
+use crate::terminal::{Colour, Paint, confirm, line, note, print, width};
 use crate::wait::duration;
 
 const MIB: u64 = 1024 * 1024;
@@ -22,9 +22,8 @@ pub enum ClusterCommand {
     /// Show the health of the nodes, the leader, and how full the store is
     #[command(alias = "members", alias = "list")]
     Status {
-        /// Print the full API response as JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        output: OutputArgs,
         #[command(flatten)]
         access: ConnectionArgs,
     },
@@ -96,10 +95,10 @@ impl ClusterCommand {
 
     pub fn run(&self) -> Result<()> {
         let (access, change) = match self {
-            Self::Status { json, access } => {
+            Self::Status { output, access } => {
                 let cluster = access.open()?.get("/cluster")?;
-                return match json {
-                    true => print_data(&as_json(&cluster)?),
+                return match output.is_data() {
+                    true => output.print(&cluster),
                     false => print(&status(&typed(&cluster)?)),
                 };
             }

@@ -1,5 +1,6 @@
 //! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
+use serde_json::json;
 use ursa_api::index::{ApiIndex, WhoAmI};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::{ContextStore, SavedContext};
@@ -7,6 +8,7 @@ use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 
 use crate::access::ConnectionArgs;
 use crate::clusters::{kubectl, login};
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, secret, width};
 
@@ -39,7 +41,7 @@ pub struct LoginArgs {
 pub enum ContextCommand {
     /// List the contexts; a star marks the current one
     #[command(alias = "ls", alias = "get-contexts")]
-    List(ConfigFileArgs),
+    List(ListContextsArgs),
     /// Switch to another context
     #[command(alias = "switch", alias = "use-context")]
     Use(NamedContextArgs),
@@ -60,7 +62,7 @@ pub enum ContextCommand {
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlPlanesCommand {
     /// List the contexts; a star marks the current one
-    List(ConfigFileArgs),
+    List(ListContextsArgs),
     /// Switch to another context
     Switch(NamedContextArgs),
     /// Add a context, as `login` does
@@ -74,6 +76,14 @@ pub struct ConfigFileArgs {
     /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     config: Option<std::path::PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct ListContextsArgs {
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    place: ConfigFileArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -191,7 +201,7 @@ fn check(context: &SavedContext) -> Result<String> {
 impl ControlPlanesCommand {
     fn config(&mut self) -> &mut Option<std::path::PathBuf> {
         match self {
-            Self::List(place) => &mut place.config,
+            Self::List(list) => &mut list.place.config,
             Self::Switch(named) | Self::Remove(named) => &mut named.place.config,
             Self::Add(login) => &mut login.access.config,
         }
@@ -202,7 +212,7 @@ impl ContextCommand {
     /// Path of the contexts file, if the user gave one.
     pub fn config(&mut self) -> &mut Option<std::path::PathBuf> {
         match self {
-            Self::List(place) | Self::Current(place) => &mut place.config,
+            Self::List(ListContextsArgs { place, .. }) | Self::Current(place) => &mut place.config,
             Self::Use(named) | Self::Remove(named) => &mut named.place.config,
             Self::Add(login) => &mut login.access.config,
             Self::ControlPlanes(command) => command.config(),
@@ -211,7 +221,7 @@ impl ContextCommand {
 
     pub fn run(&self) -> Result<()> {
         match self {
-            Self::List(place) => list(&ContextStore::read(place.config.as_deref())?),
+            Self::List(ListContextsArgs { place, output }) => list(&ContextStore::read(place.config.as_deref())?, *output),
             Self::Use(named) => {
                 ContextStore::read(named.place.config.as_deref())?.use_context(named.name())?;
                 note(&format!("{} is the current context.", named.name()));
@@ -228,7 +238,7 @@ impl ContextCommand {
                 None => Err(Error::new(FailureExitCode::NotFound, "there is no current context")),
             },
             Self::ControlPlanes(command) => match command.clone() {
-                ControlPlanesCommand::List(place) => Self::List(place),
+                ControlPlanesCommand::List(list) => Self::List(list),
                 ControlPlanesCommand::Switch(named) => Self::Use(named),
                 ControlPlanesCommand::Add(login) => Self::Add(login),
                 ControlPlanesCommand::Remove(named) => Self::Remove(named),
@@ -238,8 +248,15 @@ impl ContextCommand {
     }
 }
 
-fn list(contexts: &ContextStore) -> Result<()> {
+fn list(contexts: &ContextStore, output: OutputArgs) -> Result<()> {
     let current = contexts.current().map(|context| context.name.clone());
+    if output.is_data() {
+        // Name each field, so that no token is printed.
+        let items = contexts
+            .all()
+            .map(|one| json!({"name": one.name, "addresses": one.addresses, "mesh": one.mesh}));
+        return output.print(&json!({"current": current, "items": Vec::from_iter(items)}));
+    }
     let mut table = Table::new(["NAME", "CURRENT", "ADDRESS", "MESH", "TOKEN", "FROM"]);
     for context in contexts.all() {
         let is_current = current.as_ref() == Some(&context.name);

@@ -1,6 +1,7 @@
 //! `ursactl zone deletions`: shows the resources that a zone or the global control plane no longer had when it reconnected. Their deletion
 //! is pending, and an administrator can confirm or cancel it.
 use clap::Args;
+use serde_json::json;
 use ursa_api::deletions::{PendingDeletionList, PendingDeletionsView};
 use ursa_client::AdminChangeRequest;
 use ursa_ctl_client::client::BlockingClient;
@@ -8,6 +9,7 @@ use ursa_ctl_client::error::{Error, Result};
 
 use crate::access::ConnectionArgs;
 use crate::durations::age;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, width};
 
@@ -43,6 +45,8 @@ pub struct PendingDeletionsArgs {
     #[arg(long, conflicts_with_all = ["confirm", "keep"])]
     dry_run: bool,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
@@ -56,6 +60,11 @@ impl PendingDeletionsArgs {
         }
         if self.dry_run && !self.restore {
             return Err(Error::usage("--dry-run goes together with --restore"));
+        }
+        if self.output.is_data() && (self.confirm || self.keep || self.restore) {
+            return Err(Error::usage(
+                "--output formats the list: leave it out with --confirm, --keep and --restore",
+            ));
         }
         let mut client = self.access.open()?;
         if let Some(holder) = holder.filter(|_| self.restore) {
@@ -78,6 +87,12 @@ impl PendingDeletionsArgs {
         let answer: PendingDeletionList = client.read_as("/held-removals")?;
         let mut table = Table::new(["ZONE", "TYPE", "COUNT", "MISSING FOR", "DELETED", "NAMES"]).with_text();
         let is_wanted = |item: &&PendingDeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
+        let holder = self.holder.as_deref().or(self.zone.as_deref().filter(|zone| *zone != GLOBAL));
+        if self.output.is_data() {
+            let (items, in_zones) = (Vec::from_iter(answer.items.iter().filter(is_wanted)), held::read(client, holder)?);
+            let all = json!({"items": items, "unreachableNodes": answer.unreachable_nodes, "inZones": in_zones});
+            return self.output.print(&all);
+        }
         for item in answer.items.iter().filter(is_wanted) {
             let names = if item.titles.is_empty() { &item.names } else { &item.titles };
             table.row([
@@ -95,7 +110,6 @@ impl PendingDeletionsArgs {
         if !table.is_empty() {
             print(&table.render(width(), Paint::stdout()))?;
         }
-        let holder = self.holder.as_deref().or(self.zone.as_deref().filter(|zone| *zone != GLOBAL));
         let in_zones = held::list(client, holder)?;
         if table.is_empty() && in_zones.zones.iter().all(|zone| zone.count == 0) {
             note(match in_zones.missing.is_empty() && answer.unreachable_nodes.is_empty() {
@@ -119,8 +133,6 @@ fn when(item: &PendingDeletionsView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -11,13 +11,20 @@ use super::pair::{self, AllowDenyFlags, PairChange};
 use crate::terminal::{line, note, print_step, warn};
 use crate::wait::Until;
 
+/// The two forms of the command. clap would merge them into one line.
+const USAGE: &str = "ursactl deny [OPTIONS] <CALLER> <SERVICE>\n       ursactl deny [OPTIONS] <CALLER>";
+/// The help of the arguments, named as in [`USAGE`].
+const ARGUMENTS: &str = "Arguments:
+  <CALLER>   A workload or a service, as [ZONE/]NAME[.NAMESPACE], or a SPIFFE ID
+  <SERVICE>  The service, as [ZONE/]NAME[.NAMESPACE][:PORT]. The second form denies the calls to all services";
+
 #[derive(Args, Clone, Debug)]
+#[command(override_usage = USAGE, before_help = ARGUMENTS)]
+#[command(help_template = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}")]
 pub struct DenyArgs {
-    /// A workload, a service or a SPIFFE ID: `store`, `store.shop` with its namespace, `east/store` in one zone
-    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(hide = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     caller: String,
-    /// The service: `orders`, `orders.shop`, `west/orders`, or `orders:8080` for one port [default: all services]
-    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(hide = true, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: Option<String>,
     /// Deny the caller even if that cuts off other workloads with the same identity
     #[arg(long)]
@@ -31,6 +38,17 @@ pub struct DenyArgs {
 
 impl DenyArgs {
     pub fn run(&self) -> Result<()> {
+        let qualify = |name: &str| self.flags.namespace.qualify(name);
+        let (caller, service) = (qualify(&self.caller), self.service.as_deref().map(qualify));
+        Self {
+            caller,
+            service,
+            ..self.clone()
+        }
+        .write_or_lift()
+    }
+
+    fn write_or_lift(&self) -> Result<()> {
         let (mut client, mesh) = self.flags.place.open()?;
         let names = Vec::from_iter([Some(self.caller.as_str()), self.service.as_deref()].into_iter().flatten());
         match self.lift {

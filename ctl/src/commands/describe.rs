@@ -7,8 +7,9 @@ use ursa_ctl_client::error::Result;
 use ursa_diagnosis::health::{HealthState, HealthStatus};
 use ursa_state::events::EventSeverity;
 
+use super::get::{ListOptions, namespace_filter, show};
+use super::inspect::InspectArgs;
 use super::{events, rollout};
-use crate::access::MeshArgs;
 use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
@@ -22,28 +23,38 @@ const EVENTS: usize = 10;
 /// Maximum number of proxies to list.
 const NAMES: usize = 20;
 
+/// The help of the positional arguments. It replaces that of `inspect`, whose flags this command shares.
+const WORDS: &str = "What to describe: `proxy web-1`, `service west/orders`, `zone/east`";
+
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("words", |words| words.help(WORDS)))]
 pub struct DescribeArgs {
-    /// What to describe: `proxy web-1`, `zone/east`
-    #[arg(value_name = "TYPE NAME", required = true)]
-    words: Vec<String>,
     #[command(flatten)]
-    pub place: MeshArgs,
+    pub inspect: InspectArgs,
 }
 
 impl DescribeArgs {
     pub fn run(&self) -> Result<()> {
-        let (mut client, mesh) = self.place.open()?;
-        let targets = Kinds::read(&mut client)?.targets(&self.words, &mesh)?;
+        let args = &self.inspect;
+        if args.has_view() {
+            return args.run();
+        }
+        let (mut client, mesh) = args.place.open()?;
+        let targets = Kinds::read(&mut client)?.targets(&args.words, &mesh)?;
+        let options = ListOptions::new(args.output.format(), &args.namespace);
+        if args.output.is_data() {
+            return show(&mut client, targets, &options, None);
+        }
         for (number, target) in targets.into_iter().enumerate() {
-            let target = target.locate(&mut client)?;
+            let target = target.locate(&mut client, args.namespace.get())?;
             if number > 0 {
                 print("\n")?;
             }
             let names = match &target.name {
                 Some(name) => vec![(target.mesh.clone(), name.clone())],
                 None => {
-                    let all = client.list(&target.kind.list(&target.mesh), usize::MAX)?;
+                    let query = namespace_filter(&target, &options).map(|filter| format!("?{filter}"));
+                    let all = client.list(&(target.kind.list(&target.mesh) + &query.unwrap_or_default()), usize::MAX)?;
                     all.iter()
                         .map(|one| (meta(one).mesh.to_owned(), meta(one).name.to_owned()))
                         .collect()

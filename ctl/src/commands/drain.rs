@@ -11,9 +11,9 @@ use ursa_rollout::drain::{DrainDirection, DrainPeriodStats, DrainPhase, DrainPla
 
 use crate::access::ConnectionArgs;
 use crate::kinds::part;
-use crate::resource;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, note, print, print_data, safe, warn, width};
+use crate::terminal::{Paint, note, print, safe, warn, width};
 use crate::wait::duration;
 
 /// Poll interval while a drain is followed.
@@ -67,11 +67,10 @@ pub struct DrainStatusArgs {
     /// The zone's name
     zone: String,
     /// Wait until the drain or undrain ends or pauses; exit with 0 only if it reached its goal
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, conflicts_with_all = ["json", "output"])]
     follow: bool,
-    /// Print the API response as JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub access: ConnectionArgs,
 }
@@ -151,8 +150,8 @@ impl DrainStatusArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let status: DrainStatus = client.read_as(&path(&self.zone, "_drain")).map_err(about(&self.zone))?;
-        if self.json {
-            return print_data(&resource::json(&json!(status))?);
+        if self.output.is_data() {
+            return self.output.print(&json!(status));
         }
         if self.follow {
             return follow(&mut client, status);

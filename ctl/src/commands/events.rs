@@ -4,25 +4,35 @@ use serde_json::Value;
 use ursa_api::events::EventBody;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::Result;
-use ursa_state::events::EventSeverity;
+use ursa_state::events::{EventReason, EventSeverity};
 
 use crate::access::MeshArgs;
 use crate::durations::age;
 use crate::kinds::{Kinds, Target, part};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
+use crate::terminal::{Colour, Paint, line, note, print, width};
 
-#[derive(Args, Clone, Debug)]
+/// Default of `--limit`.
+const LIMIT: u32 = 50;
+/// Maximum number of events that one command reads.
+const MAX_EVENTS: u32 = 100_000;
+
+#[derive(Args, Clone, Debug, Default)]
 pub struct EventsArgs {
     /// Only events about this: `proxy web-1`, `zone/east`, `meshtimeouts`, `node 2`, `user joe`
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
     /// Keep printing new events
-    #[arg(short, long)]
+    #[arg(short, long, alias = "watch")]
     follow: bool,
     /// Only warnings
     #[arg(short, long)]
     warnings: bool,
+    /// Also show that resources were created or changed; without a filter, the text leaves that to `history`
+    #[arg(long)]
+    all: bool,
     /// Only with this reason, such as ProxyRefused
     #[arg(long, value_name = "REASON")]
     reason: Option<String>,
@@ -35,17 +45,31 @@ pub struct EventsArgs {
     /// Only events until this time
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     until: Option<String>,
-    /// Maximum number of events; the newest are shown
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    /// Maximum number of events; the newest are shown. `-n NUMBER` sets it too
+    #[arg(long, value_name = "N", default_value_t = LIMIT, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_EVENTS)))]
     limit: u32,
-    /// Print JSON, one event per line
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }
 
 impl EventsArgs {
+    /// Returns the arguments that `ursactl get events` stands for.
+    pub(super) fn of_get(words: &[String], follow: bool, namespace: &NamespaceArg, output: OutputArgs, place: &MeshArgs) -> Self {
+        Self {
+            words: words.to_vec(),
+            follow,
+            limit: LIMIT,
+            output,
+            namespace: namespace.clone(),
+            place: place.clone(),
+            ..Self::default()
+        }
+    }
+
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let mut query = vec![("subject", self.subject(&mut client, &mesh)?)];
@@ -70,9 +94,9 @@ impl EventsArgs {
             let joint = if query.is_empty() { "" } else { "&" };
             return client.follow(&format!("{path}{joint}follow=true"), |event| self.print_one(event));
         }
-        let mut events = client.list(&path, self.limit as usize)?;
+        let mut events = self.newest(&mut client, &path)?;
         events.reverse();
-        if self.json {
+        if self.output.is_data() {
             return events.iter().try_for_each(|event| self.print_one(event));
         }
         if events.is_empty() {
@@ -81,6 +105,31 @@ impl EventsArgs {
         }
         let events: Vec<EventBody> = typed(&events.into())?;
         print(&table(&events, !self.is_about_one()).render(width(), Paint::stdout()))
+    }
+
+    /// Reads the newest events that are not hidden, up to the limit. The API cannot leave out a reason, so this reads more until it has enough.
+    fn newest(&self, client: &mut BlockingClient, path: &str) -> Result<Vec<Value>> {
+        let mut size = self.limit;
+        loop {
+            let mut events = client.list(path, size as usize)?;
+            let count = events.len();
+            events.retain(|event| !self.hides(event));
+            if events.len() >= self.limit as usize || count < size as usize || size == MAX_EVENTS {
+                if events.len() < count {
+                    note("Created and changed resources are left out: see `ursactl history`, or `ursactl events --all`.");
+                }
+                events.truncate(self.limit as usize);
+                return Ok(events);
+            }
+            size = size.saturating_mul(4).min(MAX_EVENTS);
+        }
+    }
+
+    /// Whether the output leaves out an event that only says that a resource was created or changed. JSON and YAML have all events.
+    fn hides(&self, event: &Value) -> bool {
+        let is_overview = !self.all && !self.output.is_data() && self.words.is_empty() && self.reason.is_none();
+        let routine = [EventReason::ResourceCreated, EventReason::ResourceChanged];
+        is_overview && routine.iter().any(|reason| event["reason"] == reason.name())
     }
 
     /// Whether the user asked for the events of a single resource, node or user.
@@ -92,7 +141,7 @@ impl EventsArgs {
         if let Some(subject) = no_resource(&self.words) {
             return Ok(subject);
         }
-        match self.words.as_slice() {
+        match self.namespace.with_stored_name(client, &self.words, mesh)?.as_slice() {
             [] => Ok(String::new()),
             words => match Kinds::read(client)?.targets(words, mesh)?.as_slice() {
                 [target] => Ok(subject(target)),
@@ -104,8 +153,11 @@ impl EventsArgs {
     }
 
     fn print_one(&self, event: &Value) -> Result<()> {
-        if self.json {
-            return print_data(&format!("{event}\n"));
+        if self.output.is_data() {
+            return self.output.print_record(event);
+        }
+        if self.hides(event) {
+            return Ok(());
         }
         let (paint, event): (_, &EventBody) = (Paint::stdout(), &typed(event)?);
         let severity = colour(event).map_or_else(String::new, |colour| paint.paint(colour, "!") + " ");

@@ -8,12 +8,16 @@ use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::LostProxy;
 use ursa_diagnosis::health::{HealthState, HealthStatus};
 
+use super::alarms;
+use super::events::EventsArgs;
 use super::watch::watch;
 use crate::access::{ConnectionArgs, MeshArgs};
 use crate::format::{Format, FormatParser};
 use crate::health;
-use crate::kinds::{Kinds, Target, part};
-use crate::resource::{self, meta};
+use crate::kinds::{Kind, Kinds, Target, part};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
+use crate::resource::{self, NAMESPACE, meta};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, note, print, print_data, warn, width};
 use crate::views;
@@ -21,8 +25,13 @@ use crate::views;
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ListOptions {
     /// Output format
-    #[arg(short, long, value_name = "FORM", default_value = "table", value_parser = FormatParser)]
+    #[arg(short, long, value_name = "FORM", default_value = "table", default_value_if("json", "true", "json"), value_parser = FormatParser)]
     pub output: Format,
+    /// Short for `-o json`
+    #[arg(long = "json", id = "json", conflicts_with = "output")]
+    _json: bool,
+    #[command(flatten)]
+    pub namespace: NamespaceArg,
     /// List the resources of all meshes
     #[arg(short = 'A', long, alias = "all-namespaces")]
     pub all_meshes: bool,
@@ -32,11 +41,25 @@ pub(crate) struct ListOptions {
     /// Keep printing changes until Ctrl-C
     #[arg(short, long)]
     pub watch: bool,
+    /// Whether policies of all types share one table.
+    #[arg(skip)]
+    merges_policies: bool,
+}
+
+impl ListOptions {
+    /// Returns the options of a plain list, for the commands that print one in place of their own report.
+    pub(super) fn new(output: Format, namespace: &NamespaceArg) -> Self {
+        Self {
+            output,
+            namespace: namespace.clone(),
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct GetArgs {
-    /// What to show: `meshtimeouts`, `mesh default`, `zones,meshes`, `meshtimeout/a zone/b`
+    /// What to show: `services`, `policies`, `events`, `alarms`, `service west/orders`, `zones,meshes`, `meshtimeout/a zone/b`
     #[arg(value_name = "TYPE [NAME]", required = true)]
     words: Vec<String>,
     #[command(flatten)]
@@ -54,7 +77,7 @@ pub struct ProxiesArgs {
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     /// Say that these lost proxies are gone for good, so that no wait counts them. NAME can also be a workload, or ZONE/NAME
-    #[arg(long, requires = "names", conflicts_with_all = ["output", "all_meshes", "selector", "watch"])]
+    #[arg(long, requires = "names", conflicts_with_all = ["output", "json", "namespace", "all_meshes", "selector", "watch"])]
     pub forget: bool,
     #[command(flatten)]
     shown: ListOptions,
@@ -65,19 +88,56 @@ pub struct ProxiesArgs {
 #[derive(Args, Clone, Debug)]
 pub struct ApiResourcesArgs {
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
 impl GetArgs {
     pub fn run(&self) -> Result<()> {
+        let (first, rest) = self
+            .words
+            .split_first()
+            .map_or(("", &[][..]), |(first, rest)| (first.as_str(), rest));
+        let word = first.to_ascii_lowercase();
+        let ListOptions { namespace, watch, .. } = &self.shown;
+        match word.as_str() {
+            "events" | "event" | "ev" => EventsArgs::of_get(rest, *watch, namespace, self.report_output("events")?, &self.place).run(),
+            "alarms" | "alarm" if *watch || namespace.get().is_some() || !rest.is_empty() => {
+                Err(Error::usage("`get alarms` lists all alarms once: leave out names, -n and --watch"))
+            }
+            "alarms" | "alarm" => alarms::list(&self.place.access, false, self.report_output("alarms")?),
+            word => self.resources(matches!(word, "policies" | "policy") && rest.is_empty()),
+        }
+    }
+
+    /// Returns the output format for `what`, which are not resources. Fails if a flag needs resources.
+    fn report_output(&self, what: &str) -> Result<OutputArgs> {
+        if self.revision.is_some() || !self.shown.selector.is_empty() {
+            return Err(Error::usage(format!(
+                "{what} have no labels or revisions; `ursactl {what} --help` shows their filters"
+            )));
+        }
+        OutputArgs::of_list(&self.shown.output, what)
+    }
+
+    fn resources(&self, all_policies: bool) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
-        show(
-            &mut client,
-            kinds.targets(&self.words, &mesh)?,
-            &self.shown,
-            self.revision.as_deref(),
-        )
+        let policies = kinds
+            .all()
+            .iter()
+            .filter(|kind| kind.policy.is_some())
+            .map(|kind| kind.name.as_str());
+        let targets = match all_policies {
+            true => kinds.targets(&[Vec::from_iter(policies).join(",")], &mesh)?,
+            false => kinds.targets(&self.words, &mesh)?,
+        };
+        let shown = ListOptions {
+            merges_policies: all_policies,
+            ..self.shown.clone()
+        };
+        show(&mut client, targets, &shown, self.revision.as_deref())
     }
 }
 
@@ -116,6 +176,9 @@ impl ApiResourcesArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let kinds = Kinds::read(&mut client)?;
+        if self.output.is_data() {
+            return self.output.print(&json!({"items": kinds.all()}));
+        }
         let mut table = Table::new(["TYPE", "SHORT", "IN A MESH", "READ ONLY", "POLICY"]);
         let yes = |is: bool| Cell::from(if is { "yes" } else { "" });
         for kind in kinds.all() {
@@ -149,6 +212,15 @@ pub(super) fn filters(selectors: &[String]) -> Result<Vec<String>> {
     all.map(filter).collect()
 }
 
+/// Builds the query for the namespace of a list. As in kubectl, a type that belongs to no namespace ignores it.
+pub(super) fn namespace_filter(target: &Target, shown: &ListOptions) -> Option<String> {
+    let namespace = shown
+        .namespace
+        .get()
+        .filter(|_| target.name.is_none() && target.kind.is_in_mesh())?;
+    Some(format!("filter%5Blabels.{}%5D={}", part(NAMESPACE), part(namespace)))
+}
+
 /// Prints resources in the requested format. With `--watch` it keeps printing changes.
 pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &ListOptions, revision: Option<&str>) -> Result<()> {
     if shown.watch {
@@ -167,18 +239,17 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
         }
     }
     query.extend(revision.map(|revision| format!("revision={}", part(revision))));
-    let query = if query.is_empty() {
-        String::new()
-    } else {
-        format!("?{}", query.join("&"))
-    };
     let is_table = matches!(shown.output, Format::Table | Format::Wide);
     let single = matches!(targets.as_slice(), [Target { name: Some(_), .. }]);
     let mut groups: Vec<(Target, Vec<Value>)> = Vec::new();
     for mut target in targets {
-        if revision.is_none() {
-            target = target.locate(client)?;
+        // A resource of an earlier revision may no longer exist, so its plain name is taken as the stored name.
+        let namespace = shown.namespace.get();
+        if revision.is_none() || namespace.is_some() || target.name.as_ref().is_some_and(|name| name.contains('/')) {
+            target = target.locate(client, namespace)?;
         }
+        let query = Vec::from_iter(query.iter().cloned().chain(namespace_filter(&target, shown))).join("&");
+        let query = if query.is_empty() { query } else { format!("?{query}") };
         let overview = if is_table && revision.is_none() && target.kind.has_overview() {
             "/_overview"
         } else {
@@ -223,6 +294,7 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
         all => json!({"total": all.len(), "items": all}),
     };
     match &shown.output {
+        Format::Table | Format::Wide if shown.merges_policies => tables(merged_policies(&groups).as_slice(), shown),
         Format::Table | Format::Wide => tables(&groups, shown),
         Format::Name => print(&names(&groups, shown.all_meshes)),
         Format::Yaml => {
@@ -252,6 +324,17 @@ fn lost_proxies(client: &mut BlockingClient, list: &str) -> Vec<Value> {
     lost.into_iter().flat_map(|lost| lost.items).map(row).collect()
 }
 
+/// Joins the lists of all policy types into one.
+fn merged_policies(groups: &[(Target, Vec<Value>)]) -> Option<(Target, Vec<Value>)> {
+    let mut target = groups.first()?.0.clone();
+    target.kind = Kind {
+        name: views::ANY_POLICY.to_owned(),
+        path: "policies".to_owned(),
+        ..target.kind
+    };
+    Some((target, groups.iter().flat_map(|(_, policies)| policies).cloned().collect()))
+}
+
 fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
     let mut texts = Vec::new();
     for (target, resources) in groups {
@@ -261,7 +344,9 @@ fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
                 _ if shown.all_meshes => String::new(),
                 mesh => format!(" in mesh {mesh}"),
             };
-            note(&format!("There are no {}{place}.", target.kind.path));
+            let namespace = shown.namespace.get().filter(|_| target.kind.is_in_mesh());
+            let namespace = namespace.map(|namespace| format!(" of namespace {namespace}")).unwrap_or_default();
+            note(&format!("There are no {}{namespace}{place}.", target.kind.path));
             continue;
         }
         let meshes = shown.all_meshes || resources.iter().any(|resource| meta(resource).mesh != meta(&resources[0]).mesh);

@@ -12,6 +12,8 @@ use crate::difference;
 use crate::durations::age;
 use crate::kinds::{Kinds, part};
 use crate::lifted_denials;
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
 use crate::resource::written;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, confirm, note, print, print_step, safe, warn, width};
@@ -31,9 +33,13 @@ pub struct HistoryArgs {
     /// Up to this revision or time
     #[arg(long, value_name = "REVISION")]
     to: Option<String>,
-    /// Maximum number of changes; the newest are shown
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    /// Maximum number of changes; the newest are shown. `-n NUMBER` sets it too
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -68,7 +74,8 @@ impl HistoryArgs {
         for (name, value) in [("from", &self.from), ("to", &self.to)] {
             query.extend(value.as_ref().map(|value| format!("{name}={}", part(value))));
         }
-        let selected = selection(&mut client, &self.words, &mesh, self.place.mesh.is_some())?;
+        let words = self.namespace.with_stored_name(&mut client, &self.words, &mesh)?;
+        let selected = selection(&mut client, &words, &mesh, self.place.mesh.is_some())?;
         let path = format!("/_history?{}{selected}", query.join("&"));
         let mut list = |more: &str| client.list(&format!("{path}{more}").replace("?&", "?"), self.limit as usize);
         let found = match list("&skipEmpty=true") {
@@ -76,8 +83,12 @@ impl HistoryArgs {
             Err(why) if matches!(why.exit(), FailureExitCode::Failed | FailureExitCode::Usage) => list(""),
             found => found,
         };
-        let mut changes: Vec<HistoryEntry> = typed(&found?.into())?;
-        changes.reverse();
+        let mut found = found?;
+        found.reverse();
+        if self.output.is_data() {
+            return self.output.print(&json!({"items": found}));
+        }
+        let changes: Vec<HistoryEntry> = typed(&found.into())?;
         if changes.is_empty() {
             note("The history has no matching changes.");
             return Ok(());

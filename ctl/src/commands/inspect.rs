@@ -1,4 +1,4 @@
-//! `ursactl inspect`: shows who may call whom, and which policy decides it.
+//! `ursactl describe --type` and `inspect`: shows who may call whom, and which policy decides it.
 use clap::Args;
 use serde_json::{Value, json};
 use ursa_api::inspect::{InspectedInboundRules, InspectedRule, InspectedRules, LayoutPort, ProxyLayout, ResourceMeta};
@@ -11,9 +11,11 @@ use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
 use crate::access::MeshArgs;
 use crate::kinds::{Kind, Kinds, Target};
-use crate::resource::{ZONE, json as as_json, label, meta, reported_workload};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
+use crate::resource::{ZONE, label, meta, reported_workload};
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, note, print, print_data, safe, warn, width};
+use crate::terminal::{Colour, Paint, note, print, safe, warn, width};
 
 mod admin;
 mod envoy;
@@ -32,10 +34,11 @@ pub struct InspectArgs {
     /// `proxy NAME`: its allowed callers, its destinations and the policies that apply; `meshservice NAME`: its allowed callers; `meshtimeout NAME`
     /// or another policy: the proxies that it applies to
     #[arg(value_name = "TYPE [NAME]", required = true)]
-    words: Vec<String>,
-    /// Print the API response as JSON
-    #[arg(long)]
-    json: bool,
+    pub(super) words: Vec<String>,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    #[command(flatten)]
+    pub(super) namespace: NamespaceArg,
     #[command(flatten)]
     view: View,
     #[command(flatten)]
@@ -45,6 +48,11 @@ pub struct InspectArgs {
 }
 
 impl InspectArgs {
+    /// Whether a flag asks for policies or for data of an Envoy.
+    pub(super) fn has_view(&self) -> bool {
+        self.view.is_chosen() || self.details != Details::default()
+    }
+
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
@@ -53,14 +61,19 @@ impl InspectArgs {
             return Err(Error::usage("--admin needs one proxy: `ursactl inspect proxy NAME --admin`"));
         }
         for (number, target) in targets.into_iter().enumerate() {
-            let target = &target.locate(&mut client)?;
+            let target = &target.locate(&mut client, self.namespace.get())?;
             let Some(name) = &target.name else {
                 let mut target = target.clone();
                 // The status of a mesh is in its MeshInsight, so list that type instead.
                 if target.kind.name == "Mesh" {
                     target.kind = kinds.find("MeshInsight")?.clone();
                 }
-                show(&mut client, vec![target], &ListOptions::default(), None)?;
+                show(
+                    &mut client,
+                    vec![target],
+                    &ListOptions::new(self.output.format(), &self.namespace),
+                    None,
+                )?;
                 continue;
             };
             if number > 0 {
@@ -92,8 +105,10 @@ impl InspectArgs {
         // This request fails if the proxy is offline, its zone runs an older version, or the user lacks access. In that case the output
         // lists all services that the proxy may call, taken from the `_layout` response.
         let loaded = client.read_as::<LoadedServices>(&format!("{path}/_destinations")).ok();
-        if self.json {
-            return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
+        if self.output.is_data() {
+            return self
+                .output
+                .print(&json!({"rules": rules, "layout": layout, "destinations": loaded}));
         }
         let (rules, layout): (InspectedRules, ProxyLayout) = (typed(&rules)?, typed(&layout)?);
         let paint = Paint::stdout();
@@ -143,8 +158,8 @@ impl InspectArgs {
 
     fn service(&self, client: &mut BlockingClient, kinds: &Kinds, target: &Target, path: &str, title: &str) -> Result<()> {
         let proxies = client.list(&format!("{path}/_dataplanes"), MAX_PAGE_SIZE)?;
-        if self.json {
-            return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
+        if self.output.is_data() {
+            return self.output.print(&json!({"total": proxies.len(), "items": proxies}));
         }
         let paint = Paint::stdout();
         print(&format!("{}\n", paint.paint(Colour::Bold, &safe(title))))?;
@@ -174,8 +189,8 @@ impl InspectArgs {
 
     fn policy(&self, client: &mut BlockingClient, path: &str, title: &str) -> Result<()> {
         let proxies = client.list(&format!("{path}/_resources/dataplanes"), usize::MAX)?;
-        if self.json {
-            return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
+        if self.output.is_data() {
+            return self.output.print(&json!({"total": proxies.len(), "items": proxies}));
         }
         if proxies.is_empty() {
             note(&format!("{title} applies to no proxy at the moment."));

@@ -1,4 +1,5 @@
-//! `ursactl migrate`: reads the files of Kuma 2, and writes what `ursa_migrate` makes of them into a new folder.
+//! `ursactl migrate`: reads the files of Kuma 2, and writes what `ursa_migrate` makes of them into a new folder. Its subcommands are
+//! those of [`super::moving`].
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -10,10 +11,10 @@ use ursa_ctl_client::error::{Error, Result};
 use ursa_migrate::{ConversionStatus, ManifestFile, MigrationOptions};
 use ursa_runtime::text;
 
-use super::why::Form;
+use super::moving::MoveCommand;
 use crate::documents::sources::{MAX_FILE, Sources};
-use crate::resource::json;
-use crate::terminal::{note, print, print_data, safe, warn};
+use crate::output::OutputArgs;
+use crate::terminal::{note, print, safe, warn};
 
 mod kustomizations;
 
@@ -30,13 +31,16 @@ const FOLDERS: [(&str, &str); 8] = [
 ];
 
 #[derive(Args, Clone, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct MigrateArgs {
-    /// An export, a file or a folder with its subfolders, `-` for standard input; may be repeated
+    #[command(subcommand)]
+    pub step: Option<MoveCommand>,
+    /// Convert an export, a file or a folder with its subfolders, `-` for standard input; may be repeated
     #[arg(short = 'f', long = "file", alias = "filename", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// The folder for the new files and the report; it must be new or empty
-    #[arg(long, value_name = "FOLDER")]
-    to: PathBuf,
+    #[arg(long, value_name = "FOLDER", required = true)]
+    to: Option<PathBuf>,
     /// Turn Kubernetes objects of Kuma into resources for the global control plane; use it while Kuma runs in the cluster
     #[arg(long)]
     global: bool,
@@ -49,15 +53,22 @@ pub struct MigrateArgs {
     /// The namespace of Kuma's control plane, if it is neither kuma-system nor kong-mesh-system
     #[arg(long, value_name = "NAMESPACE")]
     kuma_namespace: Option<String>,
-    /// Output format of the report
-    #[arg(short, long, value_enum, default_value_t)]
-    output: Form,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 impl MigrateArgs {
     pub(crate) fn run(&self) -> Result<()> {
-        let to = self.to.display();
-        if self.to.exists() && !self.to.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        match (&self.step, &self.to) {
+            (Some(step), _) => step.run(),
+            (None, Some(target)) => self.convert(target),
+            (None, None) => Err(Error::usage("--to is missing")),
+        }
+    }
+
+    fn convert(&self, target: &Path) -> Result<()> {
+        let to = target.display();
+        if target.exists() && !target.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             return Err(Error::usage(format!(
                 "{to} exists, and is not an empty folder: remove it, or choose another --to"
             )));
@@ -71,16 +82,16 @@ impl MigrateArgs {
         let migration = ursa_migrate::convert(&read(&self.files)?, &options);
         let report = &migration.report;
         for file in &migration.files {
-            let path = self.to.join(&file.path);
+            let path = target.join(&file.path);
             create(&path, &file.text).map_err(|error| Error::failed(format!("cannot write {}: {error}", path.display())))?;
         }
         note(&format!("{to}/report.txt lists every document."));
-        for (folder, purpose) in FOLDERS.iter().filter(|(folder, _)| self.to.join(folder).exists()) {
+        for (folder, purpose) in FOLDERS.iter().filter(|(folder, _)| target.join(folder).exists()) {
             note(&format!("{to}/{folder} is for {purpose}."));
         }
-        match self.output {
-            Form::Json => print_data(&json(&serde_json::json!(report))?)?,
-            Form::Text => print(&safe(&report.text(ConversionStatus::Changed)))?,
+        match self.output.is_data() {
+            true => self.output.print(&serde_json::json!(report))?,
+            false => print(&safe(&report.text(ConversionStatus::Changed)))?,
         }
         if !report.is_safe() {
             return Err(Error::failed(format!(

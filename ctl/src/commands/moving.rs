@@ -1,5 +1,6 @@
-//! `ursactl move`: moves proxies from a running Kuma 2. The two control planes are never connected. Each has a *stand-in*, a Dataplane
-//! without a connection, for every proxy of the other. The commands keep no state of their own, so each can be repeated.
+//! The subcommands of `ursactl migrate` and `move`: they move proxies from a running Kuma 2. The two control planes are never connected.
+//! Each has a *stand-in*, a Dataplane without a connection, for every proxy of the other. The commands keep no state of their own, so each
+//! can be repeated.
 use clap::Subcommand;
 use ursa_ctl_client::error::Result;
 

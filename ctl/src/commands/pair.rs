@@ -12,6 +12,7 @@ use ursa_model::Kind;
 
 use crate::access::MeshArgs;
 use crate::kinds::part;
+use crate::namespace::NamespaceArg;
 use crate::resource::{meta, yaml};
 use crate::terminal::{line, print_data, print_step};
 use crate::wait::{Scope, Until, Wait};
@@ -27,6 +28,8 @@ pub struct AllowDenyFlags {
     pub dry_run: bool,
     #[command(flatten)]
     wait: Wait,
+    #[command(flatten)]
+    pub(super) namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }

@@ -15,9 +15,10 @@ use crate::access::MeshArgs;
 use crate::documents::{Document, ROLLOUT_ANNOTATIONS};
 use crate::durations::age;
 use crate::kinds::part;
-use crate::resource::{self, meta, status};
+use crate::output::OutputArgs;
+use crate::resource::{meta, status};
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
+use crate::terminal::{Paint, Progress, note, print, safe, warn, width};
 use crate::views::{StatusText, phase};
 use crate::wait::duration;
 
@@ -173,6 +174,7 @@ impl InWaves {
 #[derive(Subcommand, Clone, Debug)]
 pub enum RolloutCommand {
     /// List the rollouts, or show one with its call statistics. `apply --rollout` starts one
+    #[command(alias = "list")]
     Status(RolloutStatusArgs),
     /// Start no further wave; the rollout is still rolled back if calls get worse
     Pause(RolloutNameArgs),
@@ -206,11 +208,10 @@ pub struct RolloutStatusArgs {
     /// Only this rollout, with details
     name: Option<String>,
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
-    #[arg(long, conflicts_with = "json")]
+    #[arg(long, conflicts_with_all = ["json", "output"])]
     follow: bool,
-    /// Print the API response as JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     place: MeshArgs,
 }
@@ -332,8 +333,8 @@ impl RolloutStatusArgs {
             return self.list(&mut client, &mesh);
         };
         let now = progress(&mut client, &mesh, name)?;
-        if self.json {
-            return print_data(&resource::json(&json!(now))?);
+        if self.output.is_data() {
+            return self.output.print(&json!(now));
         }
         let delivery = wave_table::Delivery::read(&mut client, &mesh, name);
         if let Err(error) = &delivery {
@@ -365,8 +366,8 @@ impl RolloutStatusArgs {
             .iter()
             .map(|rollout| progress(client, mesh, meta(rollout).name))
             .collect::<Result<Vec<_>>>()?;
-        if self.json {
-            return print_data(&resource::json(&json!({"items": all}))?);
+        if self.output.is_data() {
+            return self.output.print(&json!({"items": all}));
         }
         if all.is_empty() {
             note(&format!(

@@ -9,6 +9,7 @@ use ursa_diagnosis::suggest::{PolicySuggestions, SuggestionsBody};
 use crate::access::MeshArgs;
 use crate::durations::in_words;
 use crate::kinds::part;
+use crate::output::OutputArgs;
 use crate::resource::yaml;
 use crate::terminal::{line, print_data, warn};
 use crate::wait::duration;
@@ -20,6 +21,8 @@ pub struct SuggestArgs {
     /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     window: Duration,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -55,6 +58,9 @@ impl SuggestArgs {
         let doubts = doubts(&answer, window, &index.zone.unwrap_or_default());
         // Print the warnings to standard error too, because standard output is usually redirected to a file.
         doubts.iter().for_each(|doubt| warn(doubt));
+        if self.output.is_data() {
+            return self.output.print(&serde_json::json!(answer));
+        }
         print_data(&document(self.what, &answer, &doubts)?)
     }
 }

@@ -154,7 +154,7 @@ impl SupportBundleArgs {
         // Read the named proxies first, so that a misspelt name fails before the slow requests.
         for name in &self.proxies {
             for target in kinds.targets(&["dataplanes".to_owned(), name.clone()], &mesh)? {
-                let target = target.locate(&mut client)?;
+                let target = target.locate(&mut client, None)?;
                 let path = target.kind.item(&target.mesh, target.name.as_deref().unwrap_or(name));
                 client.get(&path).map_err(|error| error.about(format!("proxy {name}")))?;
                 for (part, route) in OF_PROXY {

@@ -1,4 +1,4 @@
-//! `ursactl tap` prints the single calls to a service while they happen. [`watch`] also feeds `ursactl top --by`.
+//! `ursactl tap` prints the single calls to a service while they happen. [`watch`] also feeds `ursactl traffic --by`.
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -13,7 +13,9 @@ use ursa_traffic::tap::{CallResult, TapUpdate, TappedCall};
 
 use crate::access::MeshArgs;
 use crate::kinds::part;
-use crate::terminal::{Colour, Paint, line, note, print, print_data};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
+use crate::terminal::{Colour, Paint, line, note, print};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
@@ -23,12 +25,13 @@ pub struct TapArgs {
     service: String,
     #[command(flatten)]
     filter: CallFilter,
-    /// End after this many calls
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    /// End after this many calls. `-n NUMBER` sets it too
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Print JSON, one call per line
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -101,11 +104,11 @@ pub(super) fn watch(
 impl TapArgs {
     pub fn run(&self) -> Result<()> {
         let (mut count, mut columns) = (0, Columns([20; 2]));
-        watch(&self.place, &self.service, &self.filter, "", |update| {
+        watch(&self.place, &self.namespace.qualify(&self.service), &self.filter, "", |update| {
             columns.widen(&update.calls);
             for call in &update.calls {
-                if self.json {
-                    print_data(&format!("{}\n", serde_json::json!(call)))?;
+                if self.output.is_data() {
+                    self.output.print_record(&serde_json::json!(call))?;
                 } else {
                     let head = if count == 0 { columns.head() } else { String::new() };
                     print(&(head + &columns.row(call, Paint::stdout())))?;

@@ -1,4 +1,4 @@
-//! `ursactl top` refreshes the view of `ursactl traffic`. With `--by`, it sums up the calls of a tap.
+//! The live views of `ursactl traffic` and `top`: `--watch` refreshes the table, and `--by` sums up the calls of a tap.
 use std::io::IsTerminal as _;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::tap::{CallFilter, watch};
 use super::traffic::{CLEAR, FIGURES, TrafficArgs, figures, more};
 use crate::durations::in_words;
 use crate::table::{Cell, Table};
-use crate::terminal::{Paint, line, print, print_data, width};
+use crate::terminal::{Paint, line, print, width};
 
 /// How long `--by` taps if the output is no terminal.
 const ONCE: Duration = Duration::from_secs(10);
@@ -19,8 +19,11 @@ const ONCE: Duration = Duration::from_secs(10);
 const MAX_NAME: usize = 70;
 
 #[derive(Args, Clone, Debug)]
-pub struct TopArgs {
-    /// Tap the service, and sum up its calls from now on; --from, --path, --failed and --for need this
+pub struct TrafficViewArgs {
+    /// On a terminal, keep refreshing the table until Ctrl-C
+    #[arg(short, long)]
+    watch: bool,
+    /// Tap the service, and sum up its next calls: for 10 seconds, unless you watch them; --from, --path, --failed and --for need this
     #[arg(long, value_name = "WHAT", value_parser = ["path", "instance", "caller"], requires = "service", conflicts_with_all = ["zone", "step"])]
     by: Option<String>,
     #[command(flatten)]
@@ -29,10 +32,19 @@ pub struct TopArgs {
     pub traffic: TrafficArgs,
 }
 
-impl TopArgs {
+impl TrafficViewArgs {
+    /// Runs the command as if it had `--watch`.
+    pub fn watch(&self) -> Result<()> {
+        Self {
+            watch: true,
+            ..self.clone()
+        }
+        .run()
+    }
+
     pub fn run(&self) -> Result<()> {
-        let traffic = &self.traffic;
-        let is_live = !traffic.json && std::io::stdout().is_terminal();
+        let traffic = &self.traffic.qualified()?;
+        let is_live = self.watch && !traffic.output.is_data() && std::io::stdout().is_terminal();
         let Some((by, service)) = self.by.as_deref().zip(traffic.service.as_deref()) else {
             return match self.filter == CallFilter::default() {
                 true if is_live => traffic.refresh(),
@@ -60,7 +72,7 @@ impl TopArgs {
         )?;
         match is_live {
             true => Ok(()),
-            false if traffic.json => print_data(&format!("{}\n", serde_json::json!(last))),
+            false if traffic.output.is_data() => traffic.output.print_record(&serde_json::json!(last)),
             false => print(&table(by, &last)),
         }
     }

@@ -18,11 +18,13 @@ use ursa_traffic::{CalledServicePort, alarms::percent, outcome::PASSTHROUGH, rep
 use crate::access::MeshArgs;
 use crate::durations::{age, in_words};
 use crate::kinds::part;
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
+use crate::terminal::{Colour, Paint, line, note, print, width};
 use crate::wait::duration;
 
-/// Refresh interval of `top`. Zones have new numbers at most every 2 s.
+/// Refresh interval of `--watch`. Zones have new numbers at most every 2 s.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Clears the screen and moves to its first line. Source: <https://man7.org/linux/man-pages/man4/console_codes.4.html>.
 pub(super) const CLEAR: &str = "\x1b[H\x1b[J";
@@ -46,12 +48,13 @@ pub struct TrafficArgs {
     /// Sort order
     #[arg(long, value_name = "ORDER", default_value = "worst")]
     sort: Sort,
-    /// Maximum number of rows
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// Maximum number of rows. `-n NUMBER` sets it too
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
-    /// Print all numbers as JSON
-    #[arg(long)]
-    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -74,6 +77,14 @@ struct ApiPaths {
 }
 
 impl TrafficArgs {
+    /// Returns these arguments with the namespace as part of the service's name.
+    pub(super) fn qualified(&self) -> Result<Self> {
+        Ok(Self {
+            service: self.namespace.qualify_optional(self.service.as_deref())?,
+            ..self.clone()
+        })
+    }
+
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let question = self.question(&mesh);
@@ -82,8 +93,8 @@ impl TrafficArgs {
             if typed::<History>(&history)?.steps.iter().all(|step| step.figures.calls == 0) {
                 self.require_service(&mut client, &mesh)?;
             }
-            return match self.json {
-                true => print_data(&format!("{history}\n")),
+            return match self.output.is_data() {
+                true => self.output.print_record(&history),
                 false => print(&over_time(&typed(&history)?, Paint::stdout())),
             };
         }
@@ -91,7 +102,7 @@ impl TrafficArgs {
         if typed::<TrafficSummary>(&picture)?.edge_count == 0 {
             self.require_service(&mut client, &mesh)?;
         }
-        if self.json {
+        if self.output.is_data() {
             let mut alarms = alarms["alarms"].clone();
             // Copy each alarm's `changes` field into its `cause` object, because scripts also read the changes from there.
             for alarm in alarms
@@ -102,7 +113,7 @@ impl TrafficArgs {
             {
                 alarm["cause"]["changes"] = alarm["changes"].clone();
             }
-            return print_data(&format!("{}\n", json!({"traffic": picture, "alarms": alarms})));
+            return self.output.print_record(&json!({"traffic": picture, "alarms": alarms}));
         }
         print(&shown(&picture, &alarms, self.limit as usize, Paint::stdout())?)
     }
@@ -226,12 +237,14 @@ pub(super) struct Accept {
     /// The service or outside host, as its alarm names it: `pay`, `pay.shop`, `api.example.com:443`
     service: String,
     #[command(flatten)]
+    namespace: NamespaceArg,
+    #[command(flatten)]
     pub(super) place: MeshArgs,
 }
 
 impl Accept {
     pub(super) fn run(&self) -> Result<()> {
-        let ((mut client, mesh), name) = (self.place.open()?, &self.service);
+        let ((mut client, mesh), name) = (self.place.open()?, &self.namespace.qualify(&self.service));
         let incidents: IncidentList = client.read_as(&format!("/traffic/alarms?mesh={}", part(&mesh)))?;
         let services = incidents.alarms.iter().flat_map(TrafficIncident::services);
         let mut known = Vec::from_iter(services.map(|service| (service.name.clone(), service.namespace.clone())));
@@ -243,7 +256,14 @@ impl Accept {
                 .filter(|one| one.description.mesh == mesh && one.ended.is_none());
             known.extend(own.map(|one| (one.description.service, one.description.namespace)));
         }
-        if !known.iter().any(|(service, namespace)| tap::names(name, service, namespace)) {
+        let has_alarm = |name: &str| known.iter().any(|(service, namespace)| tap::names(name, service, namespace));
+        let [_, service, _] = split_name(name);
+        if !has_alarm(name) && has_alarm(service) {
+            return Err(Error::usage(format!(
+                "this accepts the calls to all zones and ports of a service. If you mean that, write `ursactl alarms accept {service}`"
+            )));
+        }
+        if !has_alarm(name) {
             return Err(Error::new(
                 FailureExitCode::NotFound,
                 format!("no alarm of mesh {mesh} is about {name}; `ursactl alarms` lists them"),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, Result};
 
-use super::get::{ListOptions, filters};
+use super::get::{ListOptions, filters, namespace_filter};
 use crate::format::Format;
 use crate::kinds::{Kind, Target, part};
 use crate::resource::{self, NAMESPACE, label, meta};
@@ -72,7 +72,7 @@ pub(crate) fn watch(client: &mut BlockingClient, targets: Vec<Target>, shown: &L
     let mut names = Vec::new();
     let mut first = None;
     for target in targets {
-        let target = target.locate(client)?;
+        let target = target.locate(client, shown.namespace.get())?;
         names.extend(target.name.clone());
         let one = first.get_or_insert_with(|| target.clone());
         if (&one.kind.name, &one.mesh) != (&target.kind.name, &target.mesh) {
@@ -82,9 +82,10 @@ pub(crate) fn watch(client: &mut BlockingClient, targets: Vec<Target>, shown: &L
     let Some(target) = first else {
         return Err(Error::usage("the type is missing; `ursactl types` lists all"));
     };
+    let filters = filters(&shown.selector)?.into_iter().chain(namespace_filter(&target, shown));
     let kind = target.kind;
     let mesh = if shown.all_meshes { String::new() } else { target.mesh };
-    let labels: String = filters(&shown.selector)?.iter().map(|filter| format!("&{filter}")).collect();
+    let labels: String = filters.map(|filter| format!("&{filter}")).collect();
     let list = kind.list(&mesh);
     let mut paths = vec![format!("{list}?watch=true{labels}")];
     let has_overview = matches!(shown.output, Format::Table | Format::Wide) && kind.has_overview();

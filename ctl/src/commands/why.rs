@@ -1,34 +1,31 @@
 //! `ursactl why`: asks the control plane whether a proxy can call a service, and where the call fails if not.
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::Value;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_diagnosis::why::{ExplanationBody, PredictedCallOutcome};
+use ursa_diagnosis::why::{CallStep, ExplanationBody, PredictedCallOutcome};
 use ursa_diagnosis::{CheckFinding, CheckStatus};
+use ursa_model::kind::mesh_service::MeshServicePort;
+use ursa_traffic::edge::split_name;
 
 use crate::access::MeshArgs;
-use crate::kinds::part;
+use crate::kinds::{Kinds, part};
+use crate::namespace::NamespaceArg;
+use crate::output::OutputArgs;
 use crate::report::render;
-use crate::resource::{json, yaml};
-use crate::terminal::{Colour, Paint, line, print, print_data, width};
-
-/// Output format of a report.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Form {
-    #[default]
-    Text,
-    Json,
-}
+use crate::resource::{meta, yaml};
+use crate::terminal::{Colour, Paint, line, note, print, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct WhyArgs {
-    /// The caller: a Dataplane, a workload or a service, in all zones or as ZONE/NAME in one; or `outside` for callers without a sidecar
+    /// The caller: a proxy, a workload or a service, as [ZONE/]NAME[.NAMESPACE]; or `outside` for callers without a sidecar
     caller: String,
-    /// The destination, as the application names it: `backend`, `backend:8080`, `http://backend.svc.mesh.local`, `127.0.0.1:10001`
+    /// The service, as [ZONE/]NAME[.NAMESPACE][:PORT], or as the application names it: `http://backend.svc.mesh.local`, `127.0.0.1:10001`
     service: String,
-    /// Output format
-    #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
-    output: Form,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -36,15 +33,55 @@ pub struct WhyArgs {
 impl WhyArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let answers = by_zone(&self.caller, |caller| explain(&mut client, &mesh, caller, &self.service))?;
-        match self.output {
-            Form::Json => print_data(&json(&document(&answers))?)?,
-            Form::Text => print(&texts(&answers)?)?,
+        let caller = self.namespace.qualify(&self.caller);
+        let ask = |client: &mut BlockingClient, service: &str| by_zone(&caller, |caller| explain(client, &mesh, caller, service));
+        let mut answers = ask(&mut client, &self.destination())?;
+        // The control plane reads `A/B` as a service and a path. If there is no such service, A may be a zone.
+        let mut steps = answers.iter().flat_map(|one| &one.answer.steps);
+        let is_unknown = steps.any(|step| step.step == CallStep::Name && step.verdict == CheckStatus::Failed);
+        if is_unknown && let Some(port) = self.port_in_zone(&mut client, &mesh)? {
+            answers = ask(&mut client, &port)?;
+        }
+        match self.output.is_data() {
+            true => self.output.print(&document(&answers))?,
+            false => print(&texts(&answers)?)?,
         }
         match answers.iter().all(|one| one.answer.works) {
             true => Ok(()),
             false => Err(Error::new(FailureExitCode::No, "the call does not work")),
         }
+    }
+
+    /// Returns the destination with the namespace added to its host. A URL stays as it is.
+    fn destination(&self) -> String {
+        match self.service.split_once('/') {
+            _ if self.service.contains("://") => self.service.clone(),
+            Some((host, path)) => format!("{}/{path}", self.namespace.qualify(host)),
+            None => self.namespace.qualify(&self.service),
+        }
+    }
+
+    /// Returns the identifier (KRI) of the port that the destination names as `ZONE/NAME[:PORT]`. Returns `None` if it has another form, or if
+    /// there is no such service.
+    fn port_in_zone(&self, client: &mut BlockingClient, mesh: &str) -> Result<Option<String>> {
+        let [zone, name, port] = split_name(&self.service);
+        if zone.is_empty() || name.is_empty() || name.contains('/') {
+            return Ok(None);
+        }
+        let (target, _) = Kinds::read(client)?.one(&["MeshService".to_owned(), format!("{zone}/{name}")], mesh)?;
+        let target = match target.locate(client, self.namespace.get()) {
+            Err(error) if error.exit() == FailureExitCode::NotFound => {
+                note(&format!("If {zone} is a zone: {error}"));
+                return Ok(None);
+            }
+            found => found?,
+        };
+        let service = client.get(&target.kind.item(mesh, target.name.as_deref().unwrap_or(name)))?;
+        let ports: Vec<MeshServicePort> = typed(&service["spec"]["ports"]).unwrap_or_default();
+        let is_named = |one: &&MeshServicePort| port.is_empty() || port == one.name || port == one.port.to_string();
+        let missing = || Error::failed(format!("{name} in zone {zone} has no such port"));
+        let section = ports.iter().find(is_named).ok_or_else(missing)?.section();
+        Ok(Some(format!("{}{section}", meta(&service).kri)))
     }
 }
 

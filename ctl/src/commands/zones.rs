@@ -1,4 +1,4 @@
-//! `ursactl zones` shows whether the zones are connected and have the newest changes. `ursactl zone enroll` issues a token for a new zone.
+//! `ursactl zone list` shows whether the zones are connected and have the newest changes. `ursactl zone enroll` issues a token for a new zone.
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -17,6 +17,7 @@ use crate::access::ConnectionArgs;
 use crate::durations::age;
 use crate::health::{self, Overview};
 use crate::kinds::part;
+use crate::output::OutputArgs;
 use crate::resource::meta;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, width};
@@ -28,11 +29,16 @@ pub struct ZonesArgs {
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ZoneCommand {
+    /// Show the zones: whether they are connected and have the newest changes
+    #[command(alias = "ls")]
+    List(ZonesArgs),
     /// Print a single-use token. With it, `ursactl vm install` sets up a machine as a zone
     Enroll(ZoneEnrollArgs),
     /// Move the calls that a zone serves to other zones, in steps; roll back if the calls get worse
@@ -66,6 +72,7 @@ pub struct ZoneEnrollArgs {
 impl ZoneCommand {
     pub fn access(&mut self) -> &mut ConnectionArgs {
         match self {
+            Self::List(list) => &mut list.access,
             Self::Enroll(enroll) => &mut enroll.access,
             Self::Drain(DrainArgs { steps, .. }) | Self::Undrain(steps) => &mut steps.access,
             Self::DrainStatus(status) => &mut status.access,
@@ -75,6 +82,7 @@ impl ZoneCommand {
 
     pub fn run(&self) -> Result<()> {
         let enroll = match self {
+            Self::List(list) => return list.run(),
             Self::Enroll(enroll) => enroll,
             Self::Drain(drain) => return drain.run(),
             Self::Undrain(steps) => return steps.undrain(),
@@ -119,7 +127,7 @@ impl ZonesArgs {
                 names.iter().map(get).collect::<Result<Vec<_>>>()?
             }
         };
-        if zones.is_empty() {
+        if zones.is_empty() && !self.output.is_data() {
             note("There are no zones.");
             return Ok(());
         }
@@ -135,6 +143,9 @@ impl ZonesArgs {
             Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => Vec::new(),
             Err(error) => return Err(error),
         };
+        if self.output.is_data() {
+            return self.output.print(&json!({"items": zones, "applied": applied, "drains": drains}));
+        }
         print(&table(&zones, &applied, &drains).render(width(), Paint::stdout()))
     }
 }

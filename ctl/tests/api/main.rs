@@ -15,6 +15,7 @@ mod mock;
 mod prompts;
 mod prune;
 mod rollouts;
+mod spellings;
 mod unchecked;
 mod versions;
 mod words;

@@ -56,18 +56,21 @@ fn unanswered(held: &ZoneAnswers) -> Option<String> {
     Some(format!("no answer came from {zones} ({})", held.missing.first()?.reason))
 }
 
-/// Prints what the zones hold, and the commands that decide about it. It prints nothing at a zone control plane.
-pub(super) fn list(client: &mut BlockingClient, holder: Option<&str>) -> Result<ZoneAnswers> {
+/// Reads what the zones hold. The result is empty at a zone control plane.
+pub(super) fn read(client: &mut BlockingClient, holder: Option<&str>) -> Result<ZoneAnswers> {
     if !is_global(client)? {
         return Ok(ZoneAnswers::default());
     }
-    let held: ZoneAnswers = match client.find(&path("", &[("zone", holder)]))? {
-        Some(answer) => typed(&answer)?,
-        None => {
-            note("This release does not know what its zones hold: run `ursactl zone deletions global` at each zone.");
-            return Ok(ZoneAnswers::default());
-        }
+    let Some(answer) = client.find(&path("", &[("zone", holder)]))? else {
+        note("This release does not know what its zones hold: run `ursactl zone deletions global` at each zone.");
+        return Ok(ZoneAnswers::default());
     };
+    typed(&answer)
+}
+
+/// Prints what the zones hold, and the commands that decide about it. It prints nothing at a zone control plane.
+pub(super) fn list(client: &mut BlockingClient, holder: Option<&str>) -> Result<ZoneAnswers> {
+    let held = read(client, holder)?;
     if let Some(text) = render(&held, holder, width(), Paint::stdout()) {
         print(&text)?;
     }

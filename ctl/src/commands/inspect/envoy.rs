@@ -36,21 +36,21 @@ enum Type {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct View {
-    /// What to show of a proxy
-    #[arg(long = "type", value_name = "WHAT", value_enum, default_value = "policies")]
-    view: Type,
+    /// What to show of a proxy. `policies` also shows who may call a service, and the proxies that a policy applies to
+    #[arg(long = "type", value_name = "WHAT", value_enum)]
+    view: Option<Type>,
     /// Set Envoy's log level until it restarts: `debug`, or `http=debug` for one logger
     #[arg(long, value_name = "LEVEL", conflicts_with = "view")]
     log_level: Option<String>,
     /// Serve Envoy's read-only admin pages on this machine, for a browser or curl
-    #[arg(long, conflicts_with_all = ["view", "log_level", "json"])]
+    #[arg(long, conflicts_with_all = ["view", "log_level", "json", "output"])]
     pub(super) admin: bool,
     /// With `--admin`: local port to listen on [default: a free port]
     #[arg(long, value_name = "PORT", requires = "admin")]
     port: Option<u16>,
 }
 
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     /// With `--type config-dump`: include the endpoints
     #[arg(long)]
@@ -67,7 +67,7 @@ impl View {
     /// Returns the API route of the output that `--type` selects, relative to the proxy's path. Returns `None` for policies and rules,
     /// which are not Envoy data.
     fn question(&self) -> Option<&'static str> {
-        match self.view {
+        match self.view.unwrap_or(Type::Policies) {
             _ if self.log_level.is_some() => Some("logging"),
             Type::Policies | Type::Rules => None,
             Type::ConfigDump => Some("xds"),
@@ -79,6 +79,11 @@ impl View {
             Type::ServerInfo => Some("server_info"),
             Type::LogLevels => Some("logging"),
         }
+    }
+
+    /// Whether the user chose a view, or the command has a default one.
+    pub(super) fn is_chosen(&self) -> bool {
+        self.view.is_some() || self.is_of_envoy()
     }
 
     /// Whether `--type` selects Envoy data, which exists only for proxies.

@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use serde_json::json;
 use ursa_ctl_client::error::Result;
 use ursa_diagnosis::listed;
 use ursa_model::kuma_tags;
@@ -9,6 +10,7 @@ use ursa_model::kuma_tags;
 use super::planes::{self, AT_URSA, Proxy};
 use crate::access::MeshArgs;
 use crate::clusters::waiting::require;
+use crate::output::OutputArgs;
 use crate::resource::{NAMESPACE, ZONE, display_name, reported_workload};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, print, width};
@@ -18,6 +20,8 @@ pub struct MoveStatusArgs {
     /// At a zone of machines: compare with this context of Kuma's zone, and fail if a stand-in is missing or wrong
     #[arg(long, value_name = "CONTEXT")]
     kuma: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -40,7 +44,7 @@ impl MoveStatusArgs {
         for (key, (moved, left)) in groups.iter().filter(|(_, (_, left))| !left.is_empty()) {
             table.row(key.iter().map(Cell::from).chain([moved.to_string().into(), left.join(", ").into()]));
         }
-        if !table.is_empty() {
+        if !table.is_empty() && !self.output.is_data() {
             print(&table.without_empty().render(width(), Paint::stdout()))?;
         }
         if let Some(context) = &self.kuma {
@@ -60,6 +64,14 @@ impl MoveStatusArgs {
             (true, _) => "Next: `ursactl move identities --finish`.",
             (false, _) => "The move is complete.",
         };
+        if self.output.is_data() {
+            let items = Vec::from_iter(groups.iter().map(|([zone, namespace, workload], (moved, left))| {
+                json!({"zone": zone, "namespace": namespace, "workload": workload, "moved": moved, "left": left})
+            }));
+            return self
+                .output
+                .print(&json!({"moved": moved, "left": left, "next": next, "items": items}));
+        }
         print(&format!("Mesh {mesh}: {moved} moved, {left} left at Kuma. {next}\n"))
     }
 }

@@ -8,11 +8,10 @@ use ursa_diagnosis::check::tokens::is_expiring;
 
 use super::{Kind, explain_absence};
 use crate::access::ConnectionArgs;
-use crate::commands::why::Form;
 use crate::durations::short;
-use crate::resource::json as as_json;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, note, print, print_data, warn};
+use crate::terminal::{Colour, Paint, note, print, warn};
 
 #[derive(Args, Clone, Debug)]
 pub struct TokenListArgs {
@@ -22,9 +21,8 @@ pub struct TokenListArgs {
     /// Also the tokens that are no longer accepted and that nobody uses
     #[arg(long)]
     all: bool,
-    /// Output format
-    #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
-    output: Form,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub access: ConnectionArgs,
 }
@@ -75,8 +73,8 @@ impl TokenListArgs {
         list.items
             .retain(|token| self.all || token.state == TokenState::Valid || token.used_by.count > 0);
         list.public_keys.clear();
-        if let Form::Json = self.output {
-            return print_data(&as_json(&json!(list))?);
+        if self.output.is_data() {
+            return self.output.print(&json!(list));
         }
         let mut table = Table::new([
             "ID",

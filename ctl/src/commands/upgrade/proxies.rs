@@ -9,6 +9,7 @@ use ursa_questions::upgrade::{UpgradeState, ZoneUpgrade, is_machine};
 use crate::access::MeshArgs;
 use crate::commands::rollout::Watch;
 use crate::kinds::part;
+use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, warn, width};
 
@@ -16,8 +17,10 @@ use crate::terminal::{Paint, note, print, warn, width};
 pub struct UpgradeProxiesArgs {
     /// Upgrade in waves, such as "east 10%; east; rest", and stop if calls get worse. A share counts a zone's outdated machines and
     /// workloads. A last wave always takes the rest. Without this flag, the command only lists them
-    #[arg(long, value_name = "WAVES")]
+    #[arg(long, value_name = "WAVES", conflicts_with_all = ["json", "output"])]
     rollout: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     watch: Watch,
     #[command(flatten)]
@@ -30,18 +33,22 @@ impl UpgradeProxiesArgs {
         let path = format!("/meshes/{}/_upgrade-proxies", part(&mesh));
         match &self.rollout {
             Some(waves) => self.watch.start(&mut client, &mesh, &path, json!({"waves": waves})),
-            None => list(&mut client, &mesh, &path),
+            None => list(&mut client, &mesh, &path, self.output),
         }
     }
 }
 
-fn list(client: &mut BlockingClient, mesh: &str, path: &str) -> Result<()> {
+fn list(client: &mut BlockingClient, mesh: &str, path: &str, output: OutputArgs) -> Result<()> {
     let unknown = || {
         Error::failed(format!(
             "there is no mesh {mesh}, or the control plane is older than 0.5: run `ursactl upgrade check`"
         ))
     };
-    let survey: ZoneReplies<ZoneUpgrade> = typed(&client.find(path)?.ok_or_else(unknown)?)?;
+    let answer = client.find(path)?.ok_or_else(unknown)?;
+    if output.is_data() {
+        return output.print(&answer);
+    }
+    let survey: ZoneReplies<ZoneUpgrade> = typed(&answer)?;
     let (mut table, mut ready, mut others) = (Table::new(["ZONE", "KIND", "NAME", "STATE"]).with_text(), 0, 0);
     for zone in &survey.zones {
         for (unit, state) in &zone.units {

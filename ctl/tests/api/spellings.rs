@@ -1,0 +1,176 @@
+//! Tests the spellings that users of kubectl expect: `-o`, `-n`, `ZONE/NAME`, and `get` for everything that can be listed.
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+
+use crate::bed::CtlFixture;
+
+const NAMESPACE_FILTER: &str = "filter%5Blabels.k8s.kuma.io%2Fnamespace%5D=shop";
+
+/// Returns a mock control plane that answers each path with its value, whatever the query.
+fn serving(answers: &[(&str, Value)]) -> CtlFixture {
+    let bed = CtlFixture::new();
+    let answers = answers.iter().map(|(path, value)| ((*path).to_owned(), value.clone()));
+    bed.api.lock().unwrap().resources.extend(answers);
+    bed
+}
+
+/// Runs a command that must succeed, and returns its output.
+#[track_caller]
+fn output(bed: &CtlFixture, line: &str) -> String {
+    let done = bed.run(&Vec::from_iter(line.split(' ')));
+    assert_eq!(done.code, 0, "{line}: {}", done.err);
+    done.out
+}
+
+/// Runs a command, and returns the paths that it has read, one in each line.
+fn requests(bed: &CtlFixture, line: &str) -> String {
+    bed.api.lock().unwrap().seen.clear();
+    bed.run(&Vec::from_iter(line.split(' ')));
+    bed.seen("GET").into_iter().map(|(path, _)| path + "\n").collect()
+}
+
+fn types() -> (&'static str, Value) {
+    let kinds = json!({"resources": [
+        {"name": "Zone", "scope": "Global", "path": "zones"},
+        {"name": "MeshService", "scope": "Mesh", "path": "meshservices"},
+        {"name": "MeshRetry", "scope": "Mesh", "path": "meshretries", "policy": {}},
+        {"name": "MeshTimeout", "scope": "Mesh", "path": "meshtimeouts", "policy": {}},
+    ]});
+    ("/_resources", kinds)
+}
+
+fn event(reason: &str) -> Value {
+    json!({"reason": reason, "message": "text", "subject": {"kind": "Zone", "name": "east"}})
+}
+
+#[test]
+fn output_flag_and_json_flag_print_the_same_data() {
+    let bed = serving(&[
+        ("/events", json!({"items": [event("ZoneOnline")]})),
+        ("/alarms", json!({"items": []})),
+        ("/cluster", json!({"leader": 1})),
+        ("/_history", json!({"items": [{"revision": 7}]})),
+        ("/zones/_overview", json!({"items": []})),
+        ("/held-removals", json!({"items": []})),
+        ("/meshes/default/meshtimeouts/a", json!({"type": "MeshTimeout", "name": "a"})),
+    ]);
+    for command in [
+        "events",
+        "get events",
+        "alarms",
+        "get alarms",
+        "get mt",
+        "describe mt a",
+        "cluster status",
+        "history",
+        "zone list",
+        "zone deletions",
+        "rollout status",
+        "types",
+        "version",
+        "auth whoami",
+        "context list",
+    ] {
+        let data = output(&bed, &format!("{command} -o json"));
+        assert_eq!(output(&bed, &format!("{command} --json")), data, "{command}");
+        assert!(serde_json::from_str::<Value>(&data).is_ok(), "{command}: {data}");
+        assert!(!data.contains(crate::mock::TOKEN), "{command}");
+        assert!(output(&bed, &format!("{command} -o yaml")).contains(':'), "{command}");
+    }
+    assert_eq!(output(&bed, "events --json"), format!("{}\n", event("ZoneOnline")));
+    assert_eq!(output(&bed, "cluster status -o yaml"), "leader: 1\n");
+}
+
+#[test]
+fn namespace_flag_filters_lists_and_completes_names() {
+    let bed = serving(&[types()]);
+    for line in ["get timeouts", "describe timeouts", "get timeouts --watch", "get service orders"] {
+        assert!(requests(&bed, &format!("{line} -n shop")).contains(NAMESPACE_FILTER), "{line}");
+    }
+    assert!(!requests(&bed, "get zones -n shop").contains(NAMESPACE_FILTER));
+    for (line, part) in [
+        ("traffic orders:http", "service=orders.shop%3Ahttp"),
+        ("tap orders", "/_tap/orders.shop?"),
+        ("why web orders/admin", "/_why/web.shop/orders.shop%2Fadmin"),
+        ("allow web.other orders", "/_permission/web.other/orders.shop?"),
+        ("deny east/web", "/_permission/east%2Fweb.shop?"),
+    ] {
+        let seen = requests(&bed, &format!("-n shop {line}"));
+        assert!(seen.contains(part), "{line}: {seen}");
+    }
+    for line in [
+        "traffic",
+        "events",
+        "history timeouts",
+        "get alarms",
+        "alarms silence --zone a --for 1h",
+    ] {
+        let words = Vec::from_iter(line.split(' ').chain(["-n", "shop"]));
+        assert_eq!(bed.run(&words).code, 2, "{line}");
+    }
+}
+
+#[test]
+fn service_name_with_a_zone_finds_the_stored_service() {
+    let ports = json!([{"port": 80, "name": "http"}, {"port": 5432}]);
+    let orders = json!({"name": "orders-x7", "kri": "kri_msvc_default_west__orders_", "spec": {"ports": ports}});
+    let unknown = json!({"works": false, "steps": [{"step": "name", "verdict": "failed", "message": "no such service"}]});
+    let bed = serving(&[
+        types(),
+        ("/meshes/default/meshservices", json!({"items": [orders]})),
+        ("/meshes/default/meshservices/orders-x7", orders.clone()),
+    ]);
+    assert_eq!(output(&bed, "get service west/orders:http -o name"), "meshservice/orders-x7\n");
+    let seen = requests(&bed, "events service west/orders.shop");
+    assert!(seen.contains("zone%5D=west") && seen.contains("%2Forders-x7"), "{seen}");
+    for (port, section) in [("", "http"), (":80", "http"), (":5432", "5432")] {
+        bed.api.lock().unwrap().first = vec![(StatusCode::OK, unknown.clone())];
+        let seen = requests(&bed, &format!("why web west/orders{port}"));
+        assert!(
+            seen.contains(&format!("/_why/web/kri_msvc_default_west__orders_{section}\n")),
+            "{seen}"
+        );
+    }
+}
+
+#[test]
+fn get_policies_shows_all_types_in_one_table() {
+    let bed = serving(&[
+        types(),
+        (
+            "/meshes/default/meshretries",
+            json!({"items": [{"type": "MeshRetry", "name": "a"}]}),
+        ),
+        ("/meshes/default/meshtimeouts/b", json!({"type": "MeshTimeout", "name": "b"})),
+    ]);
+    let table = "NAME  TYPE         TARGET\na     MeshRetry    Mesh\nb     MeshTimeout  Mesh\n";
+    assert_eq!(output(&bed, "get policies"), table);
+    assert_eq!(output(&bed, "get policies -o name"), "meshretry/a\nmeshtimeout/b\n");
+}
+
+#[test]
+fn events_overview_leaves_created_and_changed_resources_to_history() {
+    let events = ["ResourceChanged", "ResourceCreated", "ZoneOnline"].map(event);
+    let bed = serving(&[("/events", json!({"items": events}))]);
+    let overview = output(&bed, "events -n 1");
+    assert!(overview.contains("ZoneOnline") && !overview.contains("Resource"), "{overview}");
+    for all in ["--all", "--json", "zone east", "--reason ResourceCreated"] {
+        assert!(output(&bed, &format!("events {all}")).contains("ResourceCreated"), "{all}");
+    }
+}
+
+#[test]
+fn other_spellings_read_the_same_as_the_commands_in_the_help() {
+    let bed = serving(&[("/meshes/default/meshtimeouts/a", json!({"type": "MeshTimeout", "name": "a"}))]);
+    for (released, shown) in [
+        ("zones", "zone list"),
+        ("top web", "traffic web --watch"),
+        ("top web --by path", "traffic web --by path"),
+        ("inspect mt a", "describe mt a --type policies"),
+        ("-m shop move status", "-m shop migrate status"),
+    ] {
+        let seen = requests(&bed, released);
+        assert!(!seen.is_empty() && seen == requests(&bed, shown), "{released}: {seen}");
+    }
+    assert_eq!(bed.run(&["migrate", "-f", "a"]).code, 2);
+}
