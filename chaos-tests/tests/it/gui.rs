@@ -17,6 +17,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use ursa_test_kit::{network, patience};
 
+mod incidents;
 mod map;
 
 /// Text that would load an image and rename the page if it were treated as markup.

@@ -11,7 +11,11 @@ const PROBABLE = 0.6;
 /** The delay between a change and its alarm is shown only up to this many seconds. */
 const NEAR = 600;
 
-const Revision = ({ number }) => html`<a href=${to('history', number)}>revision ${number}</a>`;
+/** Links to a revision of this control plane. */
+export const Revision = ({ number }) => html`<a href=${to('history', number)}>revision ${number}</a>`;
+
+/** Says how sure Ursa is of a cause. */
+export const certaintyOf = ({ score }) => (score >= PROBABLE ? 'Probably' : 'Perhaps');
 
 /** Whether a change was synced from a zone, rather than made by a user of the global control plane. */
 const isOfZone = ({ before, after }) => (after ?? before)?.labels?.['kuma.io/origin'] === 'zone';
@@ -44,10 +48,10 @@ export function Cause({ alarm: { cause, others = [], since }, onStart }) {
   const { answer: site } = useAnswer('/');
   if (!site) return null;
   // Each control plane numbers its own revisions. `zone` says whose revision this is, and is empty for the global control plane.
-  const { revision, after, zone = '', score, touched, worse } = cause;
+  const { revision, after, zone = '', touched, worse } = cause;
   const isHere = zone === (site.zone ?? '');
   return html`<div class="cause">
-    <b>${score >= PROBABLE ? 'Probably' : 'Perhaps'} this change: ${isHere ? html`<${Revision} number=${revision} />` : `revision ${revision}${zone && ` of zone ${zone}`}`}</b>
+    <b>${certaintyOf(cause)} this change: ${isHere ? html`<${Revision} number=${revision} />` : `revision ${revision}${zone && ` of zone ${zone}`}`}</b>
     <div class="quiet">It touched ${touched} ${touched === 1 ? 'edge' : 'edges'}, and ${worse} of them ${worse === 1 ? 'is' : 'are'} worse.</div>
     ${isHere && html`<${Difference} revision=${revision} after=${after} since=${since} isGlobal=${site.mode === 'global'} onStart=${onStart} />`}
     ${isHere && others.length > 0 && html`<${Others} others=${others} />`}

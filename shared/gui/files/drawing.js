@@ -4,7 +4,7 @@ import { placeInColumn } from './column.js';
 import { WORKLOAD } from './graph.js';
 import { colourOf } from './health.js';
 import { Skippable } from './keyboard.js';
-import { count, milliseconds, rate, reasons, share } from './numbers.js';
+import { count, milliseconds, plural, rate, reasons, share } from './numbers.js';
 import { to } from './parts.js';
 import { qualified, titleOf, typeOf, whyOf } from './services.js';
 import { useZoom } from './zoom.js';
@@ -39,7 +39,7 @@ function noteOf({ service, state, role, traffic, isSlow, purpose }) {
   if (purpose) return purpose;
   if (typeOf(service)) return typeOf(service);
   if (service.type === WORKLOAD || !traffic) return 'no incoming calls';
-  if (!traffic.calls && traffic.open) return `${count(traffic.open)} open connections`;
+  if (!traffic.calls && traffic.open) return plural(traffic.open, 'open connection');
   return `${rate(traffic.callsPerSecond)}/s${p95}`;
 }
 
@@ -98,9 +98,9 @@ function useWidth(frame) {
 
 /**
  * Draws the map. `place` is the layout function. `nodes` starts with the most important node. `zones` comes from `GET /_health`. `centre` is the id of the
- * selected node.
+ * selected node. The map grows to fit its frame by at most the factor `maxScale`.
  */
-export function Drawing({ place, nodes, arrows, zones = [], centre }) {
+export function Drawing({ place, nodes, arrows, zones = [], centre, maxScale = MAX_SCALE }) {
   const frame = useRef(null);
   const room = useWidth(frame);
   const isNarrow = room < NARROW;
@@ -115,7 +115,7 @@ export function Drawing({ place, nodes, arrows, zones = [], centre }) {
   // Compute the layout only when the graph's shape changes, so that new statistics do not move the nodes.
   const plan = useMemo(() => room > 0 && (isNarrow ? placeInColumn : place)(shape, { width: room, height }), [room > 0, isNarrow && room, JSON.stringify(shape)]);
   const [byWidth, byHeight] = plan ? [Math.floor(room) / plan.width, height / plan.height] : [1, 1];
-  const usual = Math.min(MAX_SCALE, Math.max(MIN_SCALE, Math.min(byWidth, Math.max(isNarrow ? 1 : MIN_SCALE_FOR_HEIGHT, byHeight))));
+  const usual = Math.min(maxScale, Math.max(MIN_SCALE, Math.min(byWidth, Math.max(isNarrow ? 1 : MIN_SCALE_FOR_HEIGHT, byHeight))));
   const { scale, buttons, drag } = useZoom(frame, usual, Math.min(MAX_SCALE, byWidth, byHeight));
   // If the frame can scroll, centre the most important node in it.
   useEffect(() => {

@@ -1,19 +1,19 @@
 // The page of one incident, which notifications link to: its card, charts and timeline, why the call fails, and the failing requests.
 import { html, useRef, useState } from './preact.js';
-import { servicesOf, useAlarms, wordOf } from './alarms.js';
+import { isAcute, servicesOf, useAlarms, wordOf } from './alarms.js';
 import { Cause } from './cause.js';
 import { Events } from './events.js';
 import { ServiceLinks } from './links.js';
 import { Card, useOnCall } from './on-call.js';
 import { Problem, to, useAnswer } from './parts.js';
 import { idOf, kriOf, mapOf, pageOf, qualified, titleOf, whyOf } from './services.js';
+import { Story } from './story.js';
 import { Running } from './tap.js';
-import { Timeline } from './timeline.js';
-import { moment } from './times.js';
+import { Timeline, useRevisions } from './timeline.js';
 import { Explanation } from './why.js';
 
 const PAGES = { zones: 'Show the zone', nodes: 'Show the nodes', dataplanes: 'Show the proxies', meshes: 'Show the rollout' };
-/** The list of events begins this many milliseconds before the incident. */
+/** The lists of events and changes begin this many milliseconds before the incident. */
 const BEFORE = 120_000;
 
 const idsOf = (mesh, services = []) => services.map((service) => idOf(mesh, service));
@@ -39,24 +39,6 @@ function Links({ alarm: { mesh, called, page = [] } }) {
     <${ServiceLinks} mesh=${mesh} service=${called} failed /></p>`;
 }
 
-/** Lists what has happened in the incident, the oldest first. */
-function Story({ alarm: { since, escalated, acknowledged, ended }, parts, deploys }) {
-  // Proxies report at different times, so a consequence can be known before its cause.
-  const ofPart = (one) => ({
-    time: one.root && Date.parse(one.since) < Date.parse(since) ? since : one.since,
-    text: html`<a href=${pageOf(one.mesh, one.service)}>${one.summary}</a>${one.root && ', as a consequence'}`,
-  });
-  const entries = [
-    ...deploys,
-    ...(parts.length ? parts.map(ofPart) : [{ time: since, text: 'It began' }]),
-    { time: escalated, text: 'It got worse' },
-    { time: acknowledged?.at, text: `${acknowledged?.by || 'Somebody'} acknowledged it` },
-    { time: ended, text: 'The alarm ended' },
-  ].filter(({ time }) => time).toSorted((a, b) => Date.parse(a.time) - Date.parse(b.time));
-  return entries.length > 0 && html`<h2>Timeline</h2>
-    <ol class="story">${entries.map(({ time, text }) => html`<li><time datetime=${time}>${moment(time)}</time><span>${text}</span></li>`)}</ol>`;
-}
-
 /** Offers a tap of the service. It starts only on request, because it needs a right and is audited. */
 function Requests({ mesh, called, isSlow }) {
   const [isRunning, start] = useState(false);
@@ -64,20 +46,25 @@ function Requests({ mesh, called, isSlow }) {
   return html`<h2>Tap</h2><p><button onClick=${() => start(true)}>Show the ${isSlow ? '' : 'failing '}requests</button></p>`;
 }
 
-function Details({ alarm, parts }) {
-  const { mesh, zone, called, caller, since, code, what } = alarm;
+function Details({ alarm, parts, receivers }) {
+  const { mesh, zone, called, caller, since, ended, code, what } = alarm;
   // A user who has rolled a change back wants to see the result. The alarm stops naming that change before the result arrives.
   const [rolledBack, remember] = useState();
   const blamed = rolledBack ?? parts.find(({ cause }) => cause);
   const kri = called && kriOf(mesh, called);
   const deploys = parts.flatMap(({ deploy }) => deploy ?? [])
     .map(({ at, instances, version }) => ({ time: at, text: `Deploy of ${instances.join(', ')}${version && `, version ${version}`}` }));
+  const revisions = useRevisions({ mesh, touching: kri, isPaused: !called });
+  const before = since && new Date(Date.parse(since) - BEFORE).toISOString();
+  // While calls are bad, the diagnosis says which earlier change matters, if any. Afterwards it no longer does, so list all that came shortly before.
+  const from = blamed || parts.some(isAcute) ? since : before;
+  const meanwhile = revisions.filter(({ time }) => Date.parse(time) >= Date.parse(from) && !(Date.parse(time) > Date.parse(ended)));
   const place = zone ? { zone } : mesh && { mesh };
-  const events = new URLSearchParams({ ...place, size: 10, since: since ? new Date(Date.parse(since) - BEFORE).toISOString() : '1h' });
+  const events = new URLSearchParams({ ...place, size: 10, since: before ?? '1h' });
   return html`<${Card} alarm=${alarm}><${Links} alarm=${alarm} />${blamed && html`<${Cause} alarm=${blamed} onStart=${() => remember(blamed)} />`}<//>
-    ${called && html`<${Timeline} filter=${{ mesh, to: kri ?? 'passthrough' }} touching=${kri ?? ''} events=${deploys}
+    ${called && html`<${Timeline} filter=${{ mesh, to: kri ?? 'passthrough' }} since=${since} marked=${[...deploys, ...revisions]}
       about=${kri ? `to ${titleOf(mesh, called)}` : 'to all outside hosts'} />`}
-    <${Story} alarm=${alarm} parts=${parts} deploys=${deploys} />
+    <${Story} alarm=${alarm} parts=${parts} blamed=${blamed} revisions=${meanwhile} deploys=${deploys} receivers=${receivers} />
     ${kri && caller && html`<div class="title"><h2>Why <span class="quiet">a call from ${caller.workload}, now</span></h2>
         <a href=${whyOf({ mesh, from: caller, to: called })}>All steps</a></div>
       <${Explanation} mesh=${mesh} caller=${qualified(caller.workload, caller.namespace)} service=${kri} />`}
@@ -96,7 +83,7 @@ export function Incident({ wanted }) {
   if (isLoaded && found) last.current = found.alarm;
   const shown = last.current && (found ?? { alarm: { ...last.current, id: undefined, advice: '', state: 'no longer reported' }, parts: [] });
   return html`<h1>Incident</h1><${Problem} error=${error ?? failure} />
-    ${shown && html`<${Details} ...${shown} />`}
+    ${shown && html`<${Details} ...${shown} receivers=${answer?.receivers} />`}
     ${!shown && (isLoaded && alarms ? html`<p class="problem warning">There is no such alarm. Ended alarms are kept for an hour.</p>`
     : !error && html`<p class="quiet">Loading…</p>`)}`;
 }

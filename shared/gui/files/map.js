@@ -1,6 +1,6 @@
-// The page Map: who calls whom in the last minute, and where a chain of failures begins.
+// The map, on its own page and on the Overview: who calls whom in the last minute, and where a chain of failures begins.
 import { html, useEffect, useRef, useState } from './preact.js';
-import { Alarms, servicesOf, useAlarms } from './alarms.js';
+import { Alarms, incidentsOf, servicesOf, useAlarms } from './alarms.js';
 import { Drawing } from './drawing.js';
 import { EdgePairs, edgeKey } from './edges.js';
 import { excerptOf, faultsOf } from './excerpt.js';
@@ -65,7 +65,7 @@ function Scope({ graph, excerpt: { view, nodes, arrows }, unread, hasTcp }) {
   ].filter(Boolean);
   return html`<p class="quiet scope">The map shows ${VIEWS[view]}: ${plural(nodes.length, 'service')}.
     ${omitted.length > 0 && ` It leaves out ${omitted.join(' and ')}.`} Select a service to see its neighbours.
-    ${hasTcp && ' A dashed arrow is TCP: Ursa counts its connections, and cannot see whether the queries in them work.'}</p>`;
+    ${hasTcp && ' Dashed arrows are TCP: Ursa cannot see whether the queries in them work.'}</p>`;
 }
 
 function Centre({ node: { mesh, service, ...health } }) {
@@ -76,20 +76,35 @@ function Centre({ node: { mesh, service, ...health } }) {
 
 const EMPTY = { faults: 'No service has a fault.', neighbourhood: 'This service is unknown, or it had no calls in the last minute.' };
 
-/** The Map page. `wanted` is `faults`, `busiest`, the id of a node, or empty for the default view. */
-export function MeshMap({ wanted = '' }) {
+/**
+ * Polls the calls, and chooses what the map shows of them. `wanted` is `faults`, `busiest`, the id of a node, or empty for the default view. `services` is the
+ * result of `useServices`. Pass the result to `MapFigure`.
+ */
+export function useMap(wanted, { answer: services, error: unjudged }, alarms = []) {
   const { place, error: unloaded } = useLayout();
   const { edges, unread, error } = useEdges(parseKri(wanted)?.name);
-  const { answer: services, error: unjudged } = useServices();
   const ways = useWays(SIZE, unread > 0 && parseKri(wanted)?.name);
-  const { alarms } = useAlarms();
-  const report = useReport();
   const shown = useRef(new Set());
-  const graph = edges && services && graphOf({ edges, services: services.items, alarms: alarms ?? [] });
+  const graph = edges && services && graphOf({ edges, services: services.items, alarms });
   const excerpt = graph && excerptOf(graph, wanted, shown.current);
   if (excerpt) shown.current = new Set(excerpt.arrows.map(({ id }) => id));
-  const drawn = excerpt && withWays(excerpt, graph, ways);
-  const problem = error ?? unjudged ?? unloaded;
+  return { wanted, place, graph, excerpt, unread, drawn: excerpt && withWays(excerpt, graph, ways), error: error ?? unjudged ?? unloaded };
+}
+
+/** Shows the result of `useMap`, and says what it leaves out. `zones` and `maxScale` are those of `Drawing`. */
+export function MapFigure({ map: { wanted, place, graph, excerpt, unread, drawn, error }, zones, maxScale }) {
+  if (excerpt?.nodes.length === 0) return html`<p class="map empty">${EMPTY[excerpt.view] ?? 'No proxy has reported a call in the last minute.'}</p>`;
+  if (!(excerpt && place)) return !error && html`<p class="quiet awaited">Loading…</p>`;
+  return html`<div><${Drawing} place=${place} ...${drawn} zones=${zones} centre=${wanted} maxScale=${maxScale} />
+    <${Scope} graph=${graph} excerpt=${excerpt} unread=${unread} hasTcp=${drawn.arrows.some(({ isOpaque }) => isOpaque)} /></div>`;
+}
+
+/** The Map page. `wanted` chooses the view, as in `useMap`. */
+export function MeshMap({ wanted = '' }) {
+  const { alarms } = useAlarms();
+  const report = useReport();
+  const map = useMap(wanted, useServices(), alarms);
+  const { graph, excerpt } = map;
   const centre = graph?.nodes.get(wanted);
   const isShown = (alarm) => !centre || servicesOf(alarm).some((service) => excerpt.nodes.some(({ id }) => id === idOf(alarm.mesh, service)));
   const views = [['', 'Automatic'], ['faults', 'Faults'], ['busiest', 'Busiest']];
@@ -97,13 +112,10 @@ export function MeshMap({ wanted = '' }) {
       <div class="tools"><span class="choice" role="group" aria-label="View">${views.map(([view, title]) => html`
         <a class="button" href=${view ? to('map', view) : to('map')} aria-current=${view === wanted ? 'true' : undefined}>${title}</a>`)}</span>
       <${Finder} nodes=${graph?.nodes ?? new Map()} /></div></div>
-    <${Problem} error=${problem} />
-    <${Headline} report=${report}>${alarms?.[0]?.summary}<//>
+    <${Problem} error=${map.error} />
+    <${Headline} report=${report} alarms=${alarms}>${incidentsOf(alarms ?? [])[0]?.[0].summary}<//>
     ${centre && html`<${Centre} node=${centre} />`}
-    ${!(excerpt && place) && !problem && html`<p class="quiet">Loading…</p>`}
-    ${excerpt?.nodes.length === 0 && html`<p class="map empty">${EMPTY[excerpt.view] ?? 'No proxy has reported a call in the last minute.'}</p>`}
-    ${excerpt?.nodes.length > 0 && place && html`<div><${Drawing} place=${place} ...${drawn} zones=${report.answer?.zones} centre=${wanted} />
-      <${Scope} graph=${graph} excerpt=${excerpt} unread=${unread} hasTcp=${drawn.arrows.some(({ isOpaque }) => isOpaque)} /></div>`}
+    <${MapFigure} map=${map} zones=${report.answer?.zones} />
     <${Alarms} alarms=${alarms?.filter(isShown)} />
     <${Findings} report=${report} alarms=${alarms} />
     ${excerpt?.arrows.length > 0 && html`<section><h2 id="arrows">Calls on the map</h2>

@@ -1,16 +1,20 @@
-// The Overview page: the health of the mesh, what needs attention, and the latest events.
+// The Overview page says whether anything is wrong, and where: each incident once, the map, and the calls over time.
 import { html } from './preact.js';
-import { Alarms, kindOf, useAlarms } from './alarms.js';
-import { Events } from './events.js';
+import { Alarms, incidentsOf, kindOf, useAlarms } from './alarms.js';
 import { colourOf, isFault, rankOf, useReport, useServices } from './health.js';
 import { useLost } from './lost.js';
+import { MapFigure, useMap } from './map.js';
 import { count, isFailing, isRefusing, rate, share } from './numbers.js';
 import { Problem, Shown, Table, to, useAnswer } from './parts.js';
 import { RolloutLines } from './rollouts.js';
+import { Timeline } from './timeline.js';
 import { Findings, Headline } from './verdict.js';
 
+/** The page lists at most this many incidents, so that the map stays in sight. */
+const INCIDENTS = 5;
+
 function Card({ title, href, count: { total = 0, online = total } = {}, note, kind = online < total ? 'fair' : 'good' }) {
-  return html`<a class="card ${kind}" href=${href}><h2>${title}</h2><strong>${count(online)}</strong> ${total !== online && html`
+  return html`<a class="card ${kind}" href=${href}><h3>${title}</h3><strong>${count(online)}</strong> ${total !== online && html`
     <span class="whole">of ${count(total)}</span>`}<p>${note}</p></a>`;
 }
 
@@ -20,8 +24,9 @@ function ControlPlane() {
   if (!answer) return null;
   const members = answer.members ?? [];
   const nodes = { total: members.length, online: members.filter((member) => member.healthy).length };
+  const noun = members.length === 1 ? 'node' : 'nodes';
   return html`<${Card} title="Control plane" href="#/nodes" count=${nodes}
-    note=${answer.quorum ? `nodes, at revision ${answer.revision}` : 'nodes: no majority, nothing can be changed'} />`;
+    note=${answer.quorum ? `${noun}, at revision ${answer.revision}` : `${noun}: no majority, nothing can be changed`} />`;
 }
 
 /** The card with the calls of the last minute. `figures` has the traffic of each service. */
@@ -30,7 +35,7 @@ function Traffic({ alarms = [], figures }) {
   const calls = sum('calls');
   const part = (field) => html`<span class="whole">${share(sum(field) / calls)} ${field}</span>`;
   const isBad = figures.some((one) => isFailing(one) || isRefusing(one));
-  return calls > 0 && html`<a class="card ${isBad && !alarms.length ? 'fair' : kindOf(alarms)}" href="#/traffic"><h2>Traffic</h2>
+  return calls > 0 && html`<a class="card ${isBad && !alarms.length ? 'fair' : kindOf(alarms)}" href="#/traffic"><h3>Traffic</h3>
     <strong>${rate(sum('callsPerSecond'))}</strong><p>calls/s, ${part('failed')}${sum('refused') > 0 && html`, ${part('refused')}`}</p></a>`;
 }
 
@@ -64,15 +69,25 @@ export function Overview() {
   const isGlobal = site?.mode === 'global';
   const { alarms, error } = useAlarms();
   const report = useReport();
-  const { answer: services } = useServices();
+  const health = useServices();
+  const services = health.answer;
+  const map = useMap('', health, alarms);
+  // A control plane that counts no calls has no routes for them.
+  const countsCalls = map.error?.status !== 404;
+  const worst = incidentsOf(alarms ?? [])[0]?.[0];
   const figures = services?.items.map(({ traffic }) => traffic).filter(Boolean) ?? [];
   const { lost, total: lostCount, error: failure } = useLost();
-  return html`<h1>Overview</h1>
-    <${Problem} error=${report.error ?? error ?? failure} />
-    <${Headline} report=${report} />
-    <${Alarms} alarms=${alarms} />
+  return html`<h1 class="unseen">Overview</h1>
+    <${Problem} error=${report.error ?? error ?? failure ?? (countsCalls && map.error)} />
+    <div class="verdict"><${Headline} report=${report} alarms=${alarms} /></div>
+    <${Alarms} alarms=${alarms} limit=${INCIDENTS} />
     <${Findings} report=${report} alarms=${alarms} />
     <${RolloutLines} />
+    ${countsCalls && (map.graph || !map.error) && html`<section class="glance">
+        <h2><a href=${to('map')}>Map</a> <span class="quiet">of the last minute</span></h2>
+        <${MapFigure} map=${map} zones=${report.answer?.zones} maxScale=${1} /></section>
+      <${Timeline} filter=${{}} about="of all services" since=${worst?.certain && worst.since} />`}
+    <h2>In numbers</h2>
     <${Shown} path="/global-insight">${({ dataplanes, policies }) => html`<div class="cards">
       <${Traffic} alarms=${alarms} figures=${figures} />
       <${ControlPlane} />
@@ -82,12 +97,7 @@ export function Overview() {
       <${Card} title="Policies" href="#/policies" count=${{ total: policies.total }} note="in all meshes" />
     </div>`}<//>
     <h2>Meshes</h2>
-    <${Shown} path="/mesh-insights">${({ items }) => html`<${Table} columns=${meshColumns(lost)} rows=${items} empty="There is no mesh yet." />`}<//>
-    <h2>Warnings of the last day</h2>
-    <${Events} query="type=Warning&since=24h&size=5" empty="There are none." />
-    <h2>Latest events</h2>
-    <${Events} query="size=8" />
-    <p><a href="#/events">All events</a></p>`;
+    <${Shown} path="/mesh-insights">${({ items }) => html`<${Table} columns=${meshColumns(lost)} rows=${items} empty="There is no mesh yet." />`}<//>`;
 }
 
 const NODES = [

@@ -46,7 +46,7 @@ function read(wanted) {
 
 /**
  * Reads the changes of a revision. `wanted` is `{revision, after, history, only}`. With `after`, it covers all changes since that revision. `only` is `{type,
- * mesh, name}`, and limits it to one resource.
+ * mesh, name}`, and limits it to one resource. Without `wanted`, it sends no request.
  *
  * Returns `{answer, error}`. The answer has `revision`, `history`, `time`, `actor` (for administrators), and `changes` with the values before and after.
  */
@@ -54,6 +54,7 @@ export function useRevision(wanted) {
   const key = JSON.stringify(wanted);
   const [state, set] = useState({});
   useEffect(() => {
+    if (!wanted) return undefined;
     let isShown = true;
     let timer = null;
     const ask = () => read(wanted).then((answer) => isShown && set({ answer }), (error) => {

@@ -15,6 +15,8 @@ const REVISIONS = 200;
 const NAMED = 3;
 /** The key under which the tab remembers the chosen range. */
 const RANGE = 'ursa-range';
+/** The range of an incident begins at least this many steps before it, to show the calls as they were. */
+const LEAD = 3;
 
 const CLOCK = { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' };
 const WEEKDAY = { weekday: 'short' };
@@ -30,6 +32,16 @@ const RANGES = {
   day: { window: '24h', step: '10m', minutes: 360, label: CLOCK, time: { ...WEEKDAY, ...CLOCK } },
   week: { window: '168h', step: '1h', minutes: 1440, label: WEEKDAY, time: { ...WEEKDAY, ...CLOCK } },
 };
+
+const USUAL = '15 minutes';
+
+/** Returns the shortest range from `USUAL` on that shows the time `since`, and some steps before it. */
+function rangeSince(since) {
+  const minutesOf = (duration) => parseInt(duration, 10) * (duration.endsWith('h') ? 60 : 1);
+  const age = (Date.now() - Date.parse(since)) / 60_000;
+  const names = Object.keys(RANGES);
+  return names.slice(names.indexOf(USUAL)).find((name) => age + LEAD * minutesOf(RANGES[name].step) <= minutesOf(RANGES[name].window)) ?? names.at(-1);
+}
 
 const timeOf = ({ at }, format) => new Date(at).toLocaleString([], format);
 
@@ -103,11 +115,27 @@ function Charts({ steps, range, revisions, isTcp }) {
 }
 
 /**
- * Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. The charts mark the changes that can
- * affect the service with the KRI `touching`, and the `events`, each of which has a `time` and a `text`.
+ * Polls the recent revisions that users made in `mesh`, or in any mesh, the newest first. With the KRI `touching`, it returns only those that can affect that
+ * service.
  */
-export function Timeline({ filter, about, isPaused, isTcp, touching = filter.to, events = [] }) {
-  const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : '15 minutes');
+export function useRevisions({ mesh, touching, isPaused }) {
+  const query = new URLSearchParams({ size: REVISIONS, ...(touching && { touching }) });
+  const { answer } = useLive(isPaused ? null : `/_history?${query}`, { pause: SHORT_PAUSE });
+  const isRelevant = (change) => change.mesh && (!mesh || change.mesh === mesh);
+  return answer?.items.filter((entry) => !isGenerated(entry) && entry.changes.some(isRelevant)) ?? [];
+}
+
+/**
+ * Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. Until the user chooses a range, it
+ * includes the time `since`, if that is given.
+ *
+ * The charts mark the changes that can affect the service with the KRI `touching`. A caller can pass its own `marked` instead: revisions, or events with a
+ * `time` and a `text`.
+ */
+export function Timeline({ filter, about, since, isPaused, isTcp, touching = filter.to, marked }) {
+  const [own, setRange] = useState();
+  const remembered = sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : USUAL;
+  const range = own ?? (since ? rangeSince(since) : remembered);
   const choose = (chosen) => {
     sessionStorage.setItem(RANGE, chosen);
     setRange(chosen);
@@ -115,9 +143,7 @@ export function Timeline({ filter, about, isPaused, isTcp, touching = filter.to,
   const { window, step, pause = PAUSE } = RANGES[range];
   const wanted = `/traffic/history?${new URLSearchParams({ ...filter, window, step })}`;
   const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause });
-  const revisions = new URLSearchParams({ size: REVISIONS, ...(touching && { touching }) });
-  const { answer: history } = useLive(isPaused ? null : `/_history?${revisions}`, { pause: SHORT_PAUSE });
-  const isRelevant = (entry) => !isGenerated(entry) && entry.changes.some(({ mesh }) => mesh && (!filter.mesh || mesh === filter.mesh));
+  const revisions = useRevisions({ mesh: filter.mesh, touching, isPaused: isPaused || Boolean(marked) });
   // An answer for another range or filter must not appear below this heading.
   const shown = path === wanted ? answer : undefined;
   if (error?.status === 404) return null;
@@ -126,8 +152,7 @@ export function Timeline({ filter, about, isPaused, isTcp, touching = filter.to,
       <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, name])} /></div>
     ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${moment(at)}`}: ${error.message}</p>`}
     <${Missing} missing=${shown?.missing} />
-    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} isTcp=${isTcp}
-      revisions=${[...events, ...history?.items.filter(isRelevant) ?? []]} />`}
+    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} isTcp=${isTcp} revisions=${marked ?? revisions} />`}
     ${!shown && !error && html`<p class="quiet awaited">${isPaused ? 'The page is paused.' : 'Loading…'}</p>`}
   </section>`;
 }

@@ -60,7 +60,7 @@ export function Traffic({ searched = '' }) {
       <${MeshChoice} mesh=${mesh} choose=${limit} />
       <button aria-pressed=${isPaused} onClick=${() => pause(!isPaused)}>Pause</button></div>
     <${Problem} error=${error ?? failure} />
-    <${Headline} report=${report}>${picture && html`<${Totals} picture=${picture} />`}<//>
+    <${Headline} report=${report} alarms=${alarms}>${picture && html`<${Totals} picture=${picture} />`}<//>
     <${Alarms} alarms=${alarms} isShort />
     <${Findings} report=${report} alarms=${alarms} />
     ${!picture && !error && html`<p class="quiet">Loading…</p>`}

@@ -60,6 +60,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "runs.js",
     "services.js",
     "squares.js",
+    "story.js",
     "style.css",
     "tap.js",
     "timeline.js",

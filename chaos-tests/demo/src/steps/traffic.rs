@@ -157,12 +157,12 @@ async fn roll_back(demo: &DemoMesh, driver: &Path) -> anyhow::Result<()> {
     tab.visit(&address).await?;
     tab.shows("Traffic").await?;
     tab.click("//nav/a[.='Traffic']").await?;
-    tab.shows("Calls over time").await?;
+    tab.shows("Pause").await?;
     let is_linked =
         "return [...document.querySelectorAll('.lines li:has(> a)')].some((one) => one.textContent.includes('impatient-frontend'))";
     tab.returns(is_linked, &true.into()).await?;
     tab.click("//li[contains(div, 'impatient-frontend')]/a").await?;
-    for text in ["impatient-frontend", "Roll back…", "In the last 15 minutes:"] {
+    for text in ["impatient-frontend", "the cause: revision", "Roll back…", "In the last 15 minutes:"] {
         tab.shows(text).await?;
     }
     tab.check_layout(&demo.places.bin.with_file_name("gui"), "alarm").await?;

@@ -1,4 +1,4 @@
-//! Tests the GUI's Map page, with the demo's shop and real Envoys, and with 300 services.
+//! Tests the GUI's map, on the Overview and on its own page, with the demo's shop and real Envoys, and with 300 services.
 //!
 //! With `GUI_PICTURE=FILE`, the test of the shop also saves the picture of the README.
 
@@ -24,7 +24,7 @@ fn texts(selector: &str) -> String {
 }
 
 /// Waits until the sorted texts of the elements that match a CSS selector equal `wanted`.
-async fn has(tab: &BrowserTab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
+pub(super) async fn has(tab: &BrowserTab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
     tab.returns(&texts(selector), &json!(wanted)).await
 }
 
@@ -66,8 +66,11 @@ async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
     tab.resize(1440, 1040).await?;
     tab.visit(&address).await?;
     tab.shows("Control plane").await?;
-    let libraries = "return performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/dagre.js')).length";
-    anyhow::ensure!(tab.run(libraries).await? == 0, "the overview has loaded the layout library");
+    // The first page has the map and the charts. It lacks the warnings from the demo's start, which are over.
+    has(&tab, ".area text", &["east", "west"]).await?;
+    tab.shows("In the last 15 minutes:").await?;
+    let has_old_warning = "return document.body.innerText.includes('ConfigIncomplete')";
+    tab.returns(has_old_warning, &json!(false)).await?;
 
     has(
         &tab,
@@ -78,6 +81,7 @@ async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
     tab.click("//nav/a[.='Traffic']").await?;
     has(&tab, ".pages a", &["Map", "Tap", "Traffic", "Why"]).await?;
     tab.click("//nav/a[.='Map']").await?;
+    has(&tab, "h1", &["Map"]).await?;
     has(&tab, ".area text", &["east", "west"]).await?;
     has(
         &tab,
@@ -97,14 +101,11 @@ async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
     has(&tab, ".node.bad.root .name", &["pay"]).await?;
     has(&tab, ".node.bad.consequence .name", &["checkout"]).await?;
     tab.shows("ROOT CAUSE").await?;
-    tab.shows("things are wrong.").await?;
+    tab.shows(" wrong.").await?;
     let after = tab.run(POSITIONS).await?;
     let is_same_graph = before.as_array().map(Vec::len) == after.as_array().map(Vec::len);
     anyhow::ensure!(!is_same_graph || before == after, "the outage has moved nodes: {before} {after}");
-    if let Some(file) = std::env::var_os("GUI_PICTURE") {
-        tab.run("document.documentElement.style.scrollbarWidth = 'none'").await?;
-        tab.screenshot(Path::new(&file), "light").await?;
-    }
+    overview_shows_the_outage_once(&tab, &pictures).await?;
     tab.check_layout(&pictures, "map-outage").await?;
     fits_a_phone_and_zooms(&tab).await?;
     anyhow::ensure!(
@@ -127,7 +128,7 @@ async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
     for text in [
         "Acknowledge",
         "In the last 15 minutes:",
-        "Timeline",
+        "No notification was sent: there is no receiver",
         "The call does not work: ",
         "got gRPC status INTERNAL",
     ] {
@@ -141,6 +142,27 @@ async fn outage(options: &DemoOptions, driver: &Path) -> anyhow::Result<()> {
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
     acknowledge(&tab, &pictures).await?;
     tap(&tab, &pictures).await
+}
+
+/// Checks the first page during the outage of `pay`, and returns to the page Map.
+async fn overview_shows_the_outage_once(tab: &BrowserTab, pictures: &Path) -> anyhow::Result<()> {
+    tab.click("//nav/a[.='Overview']").await?;
+    has(tab, "h1", &["Overview"]).await?;
+    has(tab, ".node.bad.root .name", &["pay"]).await?;
+    tab.shows("This also affects checkout in east").await?;
+    tab.shows("In the last 15 minutes:").await?;
+    let failures = "return [...document.querySelectorAll('.lines li')].map((one) => one.textContent.match(/Calls to (.*?) fail/)?.[1])
+        .filter(Boolean)";
+    tab.returns(failures, &json!(["pay in west"])).await?;
+    if let Some(file) = std::env::var_os("GUI_PICTURE") {
+        tab.resize(1280, 1040).await?;
+        tab.run("document.documentElement.style.scrollbarWidth = 'none'").await?;
+        tab.screenshot(Path::new(&file), "light").await?;
+    }
+    tab.check_layout(pictures, "overview-outage").await?;
+    tab.click("//h2/a[.='Map']").await?;
+    has(tab, "h1", &["Map"]).await?;
+    has(tab, ".node.bad.root .name", &["pay"]).await
 }
 
 /// Taps the failing requests of a service, among which one has markup in its path.
