@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use ursa_model::{Kri, Labels, labels};
+use ursa_model::{Kri, Labels, labels, service_labels};
 
 use crate::{DestinationIndex, ParsedPolicy, ServiceDestination, destinations::ServiceScope, select::is_shadow};
 
@@ -22,7 +22,7 @@ pub struct PermissionTarget {
     scope: ServiceScope,
     /// The labels that select the proxies, without the zone and the namespace.
     labels: Labels,
-    /// The name of the only service, if the permission names its SNI.
+    /// The name of the only service, if the permission names its SNI or selects the Pods behind it.
     only: Option<String>,
 }
 
@@ -47,13 +47,15 @@ impl PermissionTarget {
         // A policy in an application's namespace selects only the proxies in that namespace.
         let is_of_application = policy.resource.label(labels::POLICY_ROLE).is_some_and(|role| role != "system");
         let home = policy.resource.label(labels::K8S_NAMESPACE).filter(|_| is_of_application);
+        let behind = service_labels::behind("");
+        let only = selected.keys().find_map(|key| key.strip_prefix(&behind)).map(str::to_owned);
         Self {
             scope: ServiceScope {
                 zone: selected.remove(labels::ZONE).map(Into::into),
                 namespace: selected.remove(labels::K8S_NAMESPACE).as_deref().or(home).map(Into::into),
             },
             labels: selected,
-            only: None,
+            only,
         }
     }
 

@@ -59,6 +59,11 @@ fn wide_permissions_load_the_services_that_they_select() {
         (json!({labels::WORKLOAD: "a"}), prefix("spiffe://default.west."), ""),
         (json!({labels::WORKLOAD: "a"}), json!({"method": "GET"}), "a"),
         (json!({labels::K8S_NAMESPACE: "shop", "app": "b-app"}), prefix(EAST), "b"),
+        (
+            json!({labels::K8S_NAMESPACE: "big", "service.ursa.io/s7": "true"}),
+            exact.clone(),
+            "s7",
+        ),
         (shop_only.clone(), prefix(EAST), "a b"),
         (shop_only, exact, "a b"),
         (json!({}), prefix(EAST), ""),
