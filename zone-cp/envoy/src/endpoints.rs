@@ -43,6 +43,7 @@ use super::{
 };
 
 pub(super) mod drain;
+pub(super) mod peers;
 mod remote;
 pub(super) mod reserve;
 

@@ -309,6 +309,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     };
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
+    policy::load_balancing::drop_unusable_adaptation(&mut cluster, !builder.lacks_route_filters);
     own_zone::set_pings(&mut cluster);
     own_zone::let_tcp_readers_pause(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
@@ -323,8 +324,8 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
         cross_zone::spread_over_many_instances(backend, &mut cluster);
     }
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
-    builder.plan.clusters.insert(name.clone(), cluster);
-    builder
-        .eds_clusters
-        .push(Arc::new(EdsCluster::new(name, backend, reach, order, reserve)));
+    let mut endpoints = EdsCluster::new(name.clone(), backend, reach, order, reserve);
+    endpoints.is_adaptive = cluster.is_adaptive();
+    builder.plan.clusters.insert(name, cluster);
+    builder.eds_clusters.push(Arc::new(endpoints));
 }

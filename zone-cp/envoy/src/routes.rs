@@ -15,7 +15,7 @@ use super::{
     Builder, names,
     plan::{
         RouteConfig, WeightedTarget,
-        balancer::{HashPolicyPlan, HashSource},
+        balancer::{HashPolicyPlan, HashSource, LOAD_REPORT_HEADER},
         route::{
             ForwardAction, HeaderEdits, MirrorPlan, PathRewritePlan, RedirectPath, RedirectPlan, RouteActionPlan, RouteMatch, RoutePlan,
             TargetHeaderEdits,
@@ -46,8 +46,12 @@ pub(super) fn build(builder: &Builder<'_>, to: &DestinationPort<'_>, routes: &[R
 /// apply. It is `None` for a route that forwards nothing.
 pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&DestinationPort<'_>>, route: &ResolvedHttpRoute) -> Vec<RoutePlan> {
     let mut out = Vec::new();
-    let edits = Edits::of(route, &builder.plan.clusters);
+    let mut edits = Edits::of(route, &builder.plan.clusters);
     let targets = targets(&route.backends, 0, &builder.plan.clusters);
+    let mut clusters = targets.iter().filter_map(|target| builder.plan.clusters.get(&target.cluster));
+    if clusters.any(super::plan::ClusterPlan::is_adaptive) {
+        edits.response.remove.push(LOAD_REPORT_HEADER.to_owned());
+    }
     let failing = failing_share(route, targets.is_empty());
     let hold = holds::of_route(builder, &route.backends);
     for (path, prefix) in paths(&route.matching) {

@@ -35,7 +35,6 @@ mod encryption;
 #[path = "build_support/envoy.rs"]
 mod envoy;
 mod envoy_authorization;
-mod envoy_balancing;
 mod envoy_calls;
 mod envoy_clients;
 mod envoy_config;

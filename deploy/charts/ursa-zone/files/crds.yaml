@@ -5122,9 +5122,13 @@ spec:
                               x-kubernetes-preserve-unknown-fields: true
                             roundRobin:
                               description: |-
-                                Calls the endpoints in turn. It has no settings.
+                                Calls the endpoints in turn.
                                 
-                                The empty settings of a load balancing algorithm that has no options.
+                                The settings of the round robin balancer.
+                              properties:
+                                adaptive:
+                                  description: "Sends fewer HTTP and gRPC calls to an instance that is slower than the others, or fails more often. Default: false."
+                                  type: boolean
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
                             type:

@@ -127,9 +127,9 @@ pub struct LoadBalancer {
     /// The algorithm.
     #[serde(rename = "type")]
     pub kind: LoadBalancerType,
-    /// Calls the endpoints in turn. It has no settings.
+    /// Calls the endpoints in turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub round_robin: Option<EmptyBalancerConf>,
+    pub round_robin: Option<RoundRobinConf>,
     /// Prefers the endpoints with the fewest active requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least_request: Option<LeastRequest>,
@@ -156,6 +156,14 @@ pub enum LoadBalancerType {
 /// The empty settings of a load balancing algorithm that has no options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmptyBalancerConf {}
+
+/// The settings of the round robin balancer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoundRobinConf {
+    /// Sends fewer HTTP and gRPC calls to an instance that is slower than the others, or fails more often. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adaptive: Option<bool>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

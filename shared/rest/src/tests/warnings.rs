@@ -231,3 +231,15 @@ async fn clashing_dataplane_listeners_get_warnings() {
         assert!(parts.iter().all(|part| text(warning.clone()).contains(part)), "{warning}");
     }
 }
+
+#[tokio::test]
+async fn adaptive_setting_of_another_balancer_gets_a_warning() {
+    let server = Server::global().await;
+    for (kind, is_ignored) in [("LeastRequest", true), ("RoundRobin", false)] {
+        let conf = json!({"loadBalancer": {"type": kind, "roundRobin": {"adaptive": true}}});
+        let policy = json!({"type": "MeshLoadBalancingStrategy", "mesh": "default", "name": "a",
+            "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}});
+        let response = server.put("/meshes/default/meshloadbalancingstrategies/a", policy).await;
+        assert_eq!(response.text().contains("has no effect"), is_ignored, "{kind}");
+    }
+}

@@ -76,7 +76,7 @@ fn surveyed(resource: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCa
         Kind::AccessRole => roles::about(resource),
         Kind::MeshHTTPRoute => backends::about(resource, catalog),
         Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
-        Kind::MeshLoadBalancingStrategy => about_excluded_zones(resource, catalog),
+        Kind::MeshLoadBalancingStrategy => [about_excluded_zones(resource, catalog), about_balancers(resource)].concat(),
         Kind::MeshGateway => gateway_certificates::warnings(resource, catalog),
         _ => Vec::new(),
     };
@@ -86,6 +86,18 @@ fn surveyed(resource: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCa
     let mistakes = table::mistakes(resource.kind(), LabelOrAnnotation::Label, &resource.labels);
     found.extend(mistakes.iter().filter(|one| one.is_warning()).map(ToString::to_string));
     found
+}
+
+/// Warns if a load balancer of another type than round robin is told to adapt.
+fn about_balancers(resource: &Resource) -> Vec<String> {
+    let spec = resource.spec.value();
+    let mut balancers = spec["to"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| &item["default"]["loadBalancer"]);
+    let ignored = balancers.find(|balancer| balancer["roundRobin"]["adaptive"] == true && balancer["type"] != "RoundRobin");
+    Vec::from_iter(ignored.map(|_| "`roundRobin.adaptive` has no effect unless the balancer's `type` is RoundRobin".to_owned()))
 }
 
 /// Warns about each zone that a failover rule excludes, and that does not exist. Only the global control plane knows all zones.

@@ -33,6 +33,8 @@ pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (L
             let conf = slow_start.map(|_| RoundRobinLbConfig { slow_start_config });
             (LbPolicy::RoundRobin, conf.map(LbConfig::RoundRobinLbConfig))
         }
+        // The cluster's `load_balancing_policy` replaces both fields.
+        BalancerPlan::Adaptive => (LbPolicy::RoundRobin, None),
         BalancerPlan::Random => (LbPolicy::Random, None),
         BalancerPlan::LeastRequest { choices, bias } => {
             let conf = LeastRequestLbConfig {

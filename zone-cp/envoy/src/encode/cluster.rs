@@ -21,6 +21,7 @@ use envoy_types::{
             },
         },
         extensions::{
+            filters::{http::upstream_codec::v3::UpstreamCodec, network::http_connection_manager::v3::HttpFilter},
             transport_sockets::{raw_buffer::v3::RawBuffer, tls::v3::UpstreamTlsContext},
             upstreams::http::v3::{
                 HttpProtocolOptions,
@@ -38,9 +39,11 @@ use ursa_model::kind::mesh_circuit_breaker::FailurePercentageDetector;
 use ursa_zone_world::addresses::IpAndPort;
 
 use super::{
-    balancer,
+    adaptive, balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    crossing, defaults, health_check, on_demand, outside, retry_budget, retry_marks,
+    crossing, defaults, health_check,
+    listener::http_filter,
+    on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
     ClusterPlan, TextMatch,
@@ -124,6 +127,7 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
         .into(),
         lb_policy: lb_policy.into(),
         lb_config,
+        load_balancing_policy: cluster.is_adaptive().then(|| adaptive::policy(cluster.slow_start)),
         cleanup_interval: (kind == DiscoveryType::OriginalDst && cluster.tls.is_some()).then(|| duration(UNUSED_POD)),
         upstream_bind_config: cluster.source.map(|ip| BindConfig {
             source_address: Some(ip_and_port(&IpAndPort { ip, port: 0 })),
@@ -185,7 +189,10 @@ fn load_balancing(cluster: &ClusterPlan) -> Option<CommonLbConfig> {
     let outliers = cluster.breaker.outliers.as_ref();
     let panic = outliers.and_then(|outliers| outliers.healthy_panic_millionths);
     let at_once = outliers.is_some_and(|outliers| outliers.at_once);
-    let locality = if cluster.weighs_localities {
+    let locality = if cluster.is_adaptive() {
+        // Its `load_balancing_policy` weighs the localities.
+        None
+    } else if cluster.weighs_localities {
         // Envoy's `fail_traffic_on_panic` cannot be combined with locality weights, so it is not set here.
         Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {}))
     } else {
@@ -269,10 +276,9 @@ fn http(name: &str, plan: &UpstreamHttp, cluster: &ClusterPlan) -> HashMap<Strin
             ..UseDownstreamHttpConfig::default()
         }),
     };
-    let has_budget = breaker.budget.limits_answers && breaker.limits.max_retries.is_none();
     let ignores_application = breaker.outliers.as_ref().is_some_and(|outliers| outliers.ignores_application);
     let options = HttpProtocolOptions {
-        http_filters: if has_budget { retry_budget::filters(name) } else { Vec::new() },
+        http_filters: http_filters(name, cluster),
         outlier_detection: ignores_application.then(retry_marks::only_unreachable),
         common_http_protocol_options: Some(Common {
             idle_timeout: plan.idle_timeout.map(duration),
@@ -284,6 +290,19 @@ fn http(name: &str, plan: &UpstreamHttp, cluster: &ClusterPlan) -> HashMap<Strin
         ..HttpProtocolOptions::default()
     };
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
+}
+
+/// Builds the HTTP filters of a cluster. They see the response of each attempt before the router does.
+fn http_filters(name: &str, cluster: &ClusterPlan) -> Vec<HttpFilter> {
+    let has_budget = cluster.breaker.budget.limits_answers && cluster.breaker.limits.max_retries.is_none();
+    let mut filters = Vec::from_iter(has_budget.then(|| retry_budget::filter(name)));
+    if cluster.is_adaptive() {
+        filters.extend(adaptive::filters(name));
+    }
+    if !filters.is_empty() {
+        filters.push(http_filter("envoy.filters.http.upstream_codec", pack_any(UpstreamCodec::default())));
+    }
+    filters
 }
 
 /// Builds the TLS transport socket of a mesh cluster. Set `has_lanes` if each endpoint stands for one instance behind another zone's

@@ -18,7 +18,7 @@ use crate::plan::{
 };
 
 /// The metadata namespace that Envoy reads when it picks a host.
-const BALANCER: &str = "envoy.lb";
+pub(super) const BALANCER: &str = "envoy.lb";
 /// The metadata namespace that Envoy reads when it picks a host's transport socket.
 const TRANSPORT: &str = "envoy.transport_socket_match";
 

@@ -17,6 +17,7 @@ use self::apart::{EcdsListener, Part};
 use super::plan::{ClusterPlan, ListenerPlan, ProxyConfigPlan, RouteConfig, listener::ConnectionHandler};
 use crate::snapshot::{ProxySnapshot, XdsName, XdsResource, XdsResourceFallbacks, XdsType};
 
+mod adaptive;
 mod admission;
 mod apart;
 mod balancer;

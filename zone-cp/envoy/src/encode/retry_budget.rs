@@ -6,12 +6,9 @@
 //!
 //! Source: Envoy, `wouldRetryFromHeaders` in `source/common/router/retry_state_impl.cc`.
 
-use envoy_types::{
-    pb::{
-        envoy::extensions::filters::{http::upstream_codec::v3::UpstreamCodec, network::http_connection_manager::v3::HttpFilter},
-        google::protobuf::{Struct, Value, value::Kind},
-    },
-    util::pack_any,
+use envoy_types::pb::{
+    envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter,
+    google::protobuf::{Struct, Value, value::Kind},
 };
 
 use super::{listener::http_filter, renewal::shared_script};
@@ -20,15 +17,12 @@ const FILTER: &str = "ursa.retry_budget";
 /// Envoy does not retry a response that has this header, unless the policy has the condition `envoy-ratelimited`.
 pub(super) const STOP_HEADER: &str = "x-envoy-ratelimited";
 
-/// Builds the HTTP filters of a cluster. They see the response of each attempt before the router does.
-pub(super) fn filters(cluster: &str) -> Vec<HttpFilter> {
+/// Builds the HTTP filter for a cluster.
+pub(super) fn filter(cluster: &str) -> HttpFilter {
     let kind = Some(Kind::StringValue(cluster.into()));
     let fields = [("cluster".to_owned(), Value { kind })].into();
-    vec![
-        http_filter(
-            FILTER,
-            shared_script(FILTER, include_str!("retry_budget.lua"), Some(Struct { fields })),
-        ),
-        http_filter("envoy.filters.http.upstream_codec", pack_any(UpstreamCodec::default())),
-    ]
+    http_filter(
+        FILTER,
+        shared_script(FILTER, include_str!("retry_budget.lua"), Some(Struct { fields })),
+    )
 }

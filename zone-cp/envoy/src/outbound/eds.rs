@@ -25,6 +25,8 @@ pub(crate) struct EdsCluster {
     reserve: ReserveKind,
     /// Whether calls move away from drained zones. An ingress passes on the calls that still come.
     follows_drains: bool,
+    /// Whether the cluster uses adaptive round robin.
+    pub(super) is_adaptive: bool,
     /// The parts of the mesh that the cluster's endpoints depend on.
     pub(super) topics: Vec<ConfigDependencyKey>,
     last: Mutex<Option<Last>>,
@@ -56,6 +58,7 @@ impl EdsCluster {
             order,
             reserve,
             follows_drains: true,
+            is_adaptive: false,
             topics: reads.into_topics().into_iter().collect(),
             last: Mutex::default(),
         }
@@ -106,7 +109,12 @@ impl EdsCluster {
         let shift = || endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
         let shifted = self.follows_drains.then(shift).flatten();
         let shifted = shifted.map_or(arranged, SharedPlanPart::from);
-        endpoints::reserve::add(self.reserve, &shifted, made).map_or(shifted, SharedPlanPart::from)
+        let all = endpoints::reserve::add(self.reserve, &shifted, made).map_or(shifted, SharedPlanPart::from);
+        if self.is_adaptive {
+            endpoints::peers::group(&all).into()
+        } else {
+            all
+        }
     }
 
     fn arranged(&self, endpoints: &SharedPlanPart<LoadAssignmentPlan>) -> SharedPlanPart<LoadAssignmentPlan> {

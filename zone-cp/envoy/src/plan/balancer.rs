@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+/// The response header in which [`BalancerPlan::Adaptive`] passes a host's weight to Envoy. Routes to such a cluster must remove it.
+pub const LOAD_REPORT_HEADER: &str = "endpoint-load-metrics";
+
 /// How a cluster chooses one of its hosts. `None` in a field leaves Envoy's default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum BalancerPlan {
     RoundRobin,
+    /// Round robin that sends fewer requests to a host that is slower than its peers, or fails more often.
+    Adaptive,
     LeastRequest {
         /// Number of random hosts that Envoy compares to find the one with the fewest active requests. At least 2.
         choices: Option<u32>,

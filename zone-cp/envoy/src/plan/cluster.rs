@@ -37,8 +37,8 @@ pub struct ClusterPlan {
     /// The load balancing algorithm. If absent, round robin is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<BalancerPlan>,
-    /// Length of the slow start, during which Envoy gradually raises a new host's weight to its full value. Only the round robin and least
-    /// request balancers use it.
+    /// Length of the slow start, during which Envoy gradually raises a new host's weight to its full value. Only the round robin, adaptive
+    /// and least request balancers use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
     /// Whether requests are spread over the groups of endpoints by their weights.
@@ -130,6 +130,11 @@ impl ClusterPlan {
             has_plain_hosts: false,
             server_tls: None,
         }
+    }
+
+    /// Whether the cluster uses [`BalancerPlan::Adaptive`].
+    pub fn is_adaptive(&self) -> bool {
+        self.balancer == Some(BalancerPlan::Adaptive)
     }
 
     /// Returns the least trusted kind of peer among the cluster's hosts.

@@ -8,6 +8,8 @@ use super::IpAndPort;
 
 /// The tag of a host without a sidecar. A label cannot have a space, so no Dataplane can give itself this tag.
 pub const PLAIN_TEXT: (&str, &str) = ("ursa.io/plain text", "true");
+/// The tag that names a host's locality, within which adaptive round robin compares hosts. No label can have this name.
+pub const PEER_GROUP: &str = "ursa.io/peer group";
 /// The tag that gives a host's position on a hash ring.
 pub const HASH_KEY: &str = "hash_key";
 
@@ -83,7 +85,9 @@ impl LoadAssignmentPlan {
     /// Returns a copy whose hosts have only the tags that Envoy needs without a policy that reads labels.
     pub fn without_labels(&self) -> Self {
         let host = |host: &EndpointPlan| {
-            let needed = [HASH_KEY, PLAIN_TEXT.0].into_iter().filter_map(|key| host.tags.get_key_value(key));
+            let needed = [HASH_KEY, PEER_GROUP, PLAIN_TEXT.0]
+                .into_iter()
+                .filter_map(|key| host.tags.get_key_value(key));
             EndpointPlan {
                 socket: host.socket.clone(),
                 lane: host.lane.clone(),

@@ -32,7 +32,10 @@ impl Effect for LoadBalancing {
 
     fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
-        cluster.balancer = conf.load_balancer.as_ref().map(BalancerPlan::of);
+        // Only HTTP has responses to judge. The egresses of an external service say nothing about its servers.
+        let can_adapt = to.port.is_http_like() && to.destination.outside().is_none() && !has_affinity(to);
+        let balancer = conf.load_balancer.as_ref().map(BalancerPlan::of);
+        cluster.balancer = balancer.filter(|balancer| can_adapt || *balancer != BalancerPlan::Adaptive);
         // Do not use locality weights for an external service. Neither its servers nor the zone egresses have labels that could be compared
         // with the caller's.
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
@@ -56,6 +59,15 @@ impl Effect for LoadBalancing {
     }
 }
 
+/// Returns a cluster to plain round robin if adaptation cannot work. `has_filters` says that the proxy's Envoy can run its script.
+/// Call it after all policies are applied.
+pub(crate) fn drop_unusable_adaptation(cluster: &mut ClusterPlan, has_filters: bool) {
+    // Envoy's `fail_traffic_on_panic` cannot be combined with the locality weights that adaptation needs.
+    if cluster.is_adaptive() && (cluster.fails_on_panic || !has_filters) {
+        cluster.balancer = None;
+    }
+}
+
 /// Whether all calls of one client go to one endpoint. Source:
 /// <https://kubernetes.io/docs/reference/networking/virtual-ips/#session-affinity>.
 pub(crate) fn has_affinity(to: &DestinationPort<'_>) -> bool {
@@ -69,6 +81,7 @@ fn conf(rule: Option<&OutboundResourceRule>) -> Option<LoadBalancingConf> {
 impl BalancerPlan {
     fn of(conf: &LoadBalancer) -> Self {
         match conf.kind {
+            LoadBalancerType::RoundRobin if conf.round_robin.is_some_and(|conf| conf.adaptive == Some(true)) => Self::Adaptive,
             LoadBalancerType::RoundRobin => Self::RoundRobin,
             LoadBalancerType::Random => Self::Random,
             LoadBalancerType::LeastRequest => {

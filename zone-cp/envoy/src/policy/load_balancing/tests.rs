@@ -26,6 +26,10 @@ fn only_settings_of_the_chosen_balancer_type_apply() {
         of(json!({"type": "Maglev", "maglev": {"tableSize": 7}})),
         BalancerPlan::Maglev { table: Some(7) }
     );
+    let adaptive = |kind: &str, adaptive: bool| of(json!({"type": kind, "roundRobin": {"adaptive": adaptive}}));
+    assert_eq!(adaptive("RoundRobin", true), BalancerPlan::Adaptive);
+    assert_eq!(adaptive("RoundRobin", false), BalancerPlan::RoundRobin);
+    assert_eq!(adaptive("Random", true), BalancerPlan::Random);
     let ring = |smallest, largest| BalancerPlan::RingHash {
         is_murmur: false,
         smallest,

@@ -100,7 +100,14 @@ pub fn load_balancing() -> BoxedStrategy<Value> {
     let ring = some_of(vec![("hashFunction", function), ("minRingSize", size()), ("maxRingSize", size())]);
     let maglev = some_of(vec![("tableSize", size())]);
     let kind = pick(&["RoundRobin", "LeastRequest", "RingHash", "Random", "Maglev"]);
-    let balancer = (kind, some_of(vec![("leastRequest", least), ("ringHash", ring), ("maglev", maglev)])).prop_map(|(kind, mut conf)| {
+    let turns = Just(json!({"adaptive": true})).boxed();
+    let settings = some_of(vec![
+        ("roundRobin", turns),
+        ("leastRequest", least),
+        ("ringHash", ring),
+        ("maglev", maglev),
+    ]);
+    let balancer = (kind, settings).prop_map(|(kind, mut conf)| {
         conf["type"] = json!(kind);
         conf
     });
