@@ -186,6 +186,10 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ("connections", workloads.findings()),
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
+        (
+            "instances",
+            incidents.iter().filter(|one| one.is_avoidance_notice()).map(of_incident).collect(),
+        ),
         ("handshakes", crate::proxy_faults::findings(evidence)),
         ("addresses", crate::proxy_faults::addresses(evidence)),
         ("collectors", crate::proxy_faults::collectors(evidence)),
@@ -310,6 +314,8 @@ pub fn of_incident(incident: &TrafficIncident) -> CheckFinding {
         other => CheckStatus::from(&other),
     };
     let code = match alarm.what {
+        detector::AlarmKind::Slow if incident.is_avoidance_notice() => FindingCode::InstanceSlow,
+        _ if incident.is_avoidance_notice() => FindingCode::InstanceFailing,
         _ if !alarm.certain => FindingCode::Calls,
         detector::AlarmKind::Slow => FindingCode::CallsSlow,
         detector::AlarmKind::Refused => FindingCode::CallsDenied,
@@ -320,16 +326,17 @@ pub fn of_incident(incident: &TrafficIncident) -> CheckFinding {
 }
 
 fn calls(evidence: &IncidentEvidence, incidents: &[TrafficIncident], services: &ServiceHealthList) -> Vec<CheckFinding> {
-    let mut found: Vec<CheckFinding> = incidents.iter().take(INCIDENTS).map(of_incident).collect();
-    if let Some(next) = incidents.get(INCIDENTS) {
-        let message = format!("There are {} more alarms", incidents.len() - INCIDENTS);
+    let own = Vec::from_iter(incidents.iter().filter(|incident| !incident.is_avoidance_notice()));
+    let mut found: Vec<CheckFinding> = own.iter().copied().take(INCIDENTS).map(of_incident).collect();
+    if let Some(next) = own.get(INCIDENTS) {
+        let message = format!("There are {} more alarms", own.len() - INCIDENTS);
         found.push(CheckFinding::new(
             of_incident(next).verdict,
             message,
             "`ursactl traffic` lists them",
         ));
     }
-    let with_incident: std::collections::BTreeSet<_> = incidents.iter().flat_map(TrafficIncident::services).collect();
+    let with_incident: std::collections::BTreeSet<_> = own.iter().flat_map(|incident| incident.services()).collect();
     let failing = services
         .items
         .iter()

@@ -47,6 +47,8 @@ codes! {
     CallsFail "calls-fail" Failures, "Calls to a service fail";
     CallsDenied "calls-denied" Failures, "The mesh denies calls that it allowed before";
     CallsSlow "calls-slow" AsWarning, "Calls to a service are much slower than usual";
+    InstanceFailing "instance-failing" AsWarning, "Callers avoid an instance that fails more often than the others";
+    InstanceSlow "instance-slow" Never(ADVICE), "Callers avoid an instance that is slower than the others";
     Calls "calls" Never(BY_CALLS), "Some calls have failed, or a zone's calls are not known";
     Handshakes "handshakes" Never(ADVICE), "Callers arrive without the mesh's TLS";
 

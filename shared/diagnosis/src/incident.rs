@@ -19,18 +19,18 @@ use ursa_traffic::{
 };
 
 use crate::{
-    IncidentEvidence, evidence,
-    health::{self, HealthState},
-    listed,
+    IncidentEvidence, evidence, health, listed,
     recovery::AlarmBaseline,
     services::{self, ServiceHealth},
     why::ReceivingProxy,
 };
 
+mod avoided;
 mod causes;
 mod changes;
 mod denials;
 mod effects;
+mod ingress;
 mod instances;
 mod intended;
 mod paths;
@@ -38,6 +38,7 @@ mod paths;
 mod tests;
 mod tls;
 
+pub use avoided::AvoidedInstance;
 pub use causes::RecentDeploy;
 pub use changes::{ChangeDiagnosis, ChangedResource, ResourceHistory};
 use paths::Paths;
@@ -122,6 +123,9 @@ pub struct TrafficIncident {
     /// The deploy with which the incident began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploy: Option<RecentDeploy>,
+    /// The instances that adaptive round robin avoids.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoided: Vec<AvoidedInstance>,
 }
 
 fn summary(alarm: &TrafficAlarm) -> String {
@@ -141,6 +145,7 @@ impl TrafficIncident {
             services: Vec::new(),
             changes: Vec::new(),
             deploy: None,
+            avoided: Vec::new(),
             alarm,
         }
     }
@@ -158,6 +163,11 @@ impl TrafficIncident {
     /// Whether the incident is a confirmed alarm, rather than a notice, and its calls are still bad.
     pub fn is_acute(&self) -> bool {
         self.alarm.certain && self.alarm.recovering.is_none() && self.alarm.unknown.is_none()
+    }
+
+    /// Whether the incident only says that callers avoid an instance.
+    pub fn is_avoidance_notice(&self) -> bool {
+        !self.alarm.certain && !self.avoided.is_empty()
     }
 
     /// Says what the newest calls show.
@@ -229,33 +239,6 @@ impl TrafficIncident {
     }
 }
 
-/// If the ingress of the service's zone causes the incident, returns a description of the ingress problem.
-fn ingress_problem(
-    incident: &TrafficIncident,
-    service: Option<&ServiceHealth>,
-    known: Option<&String>,
-    evidence: &IncidentEvidence,
-) -> Option<String> {
-    let (alarm, zone) = (&incident.alarm, &incident.alarm.service.zone);
-    if zone.is_empty() || alarm.what == AlarmKind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
-        return None;
-    }
-    if incident.is_mostly(Reason::is_answer) {
-        return None;
-    }
-    let is_up = service.is_some_and(|service| service.health.state == HealthState::Online)
-        && alarm.cause.is_none()
-        && alarm.counts.tls_failures == 0
-        && service.is_some_and(|service| instances::refusal(incident, service, evidence).is_none());
-    let addresses = || evidence.catalog.list_in(ursa_model::Kind::MeshZoneAddress, &alarm.mesh);
-    match known {
-        Some(problem) => Some(problem.clone()),
-        None if !is_up || !incident.is_mostly(|reason| matches!(reason, Reason::Unreachable | Reason::NoEndpoint)) => None,
-        None if addresses().iter().all(|address| address.zone() != Some(zone)) => Some(format!("the ingress of zone {zone} is missing")),
-        None => Some(format!("the ingress of zone {zone} does not pass calls on")),
-    }
-}
-
 /// Explains an incident without looking at the calls that its service makes. `change` is what the changes before it explain.
 fn explain_alone(
     incident: &mut TrafficIncident,
@@ -323,7 +306,8 @@ fn explain_alone(
         incident.explain(IncidentCauseKind::Application, fault, format!("{advice}. {why}"));
     } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
         let advice = format!(
-            "Restart it, or let a MeshCircuitBreaker with `maxEjectionPercent: 50` eject it; `ursactl describe proxy {instance}` shows its state"
+            "Restart it; `ursactl describe proxy {instance}` shows its state. {}",
+            instances::remedy(incident)
         );
         incident.explain(IncidentCauseKind::Instance, &format!("only the instance {instance} fails"), advice);
     } else if incident.alarm.what == AlarmKind::Slow {
@@ -331,7 +315,10 @@ fn explain_alone(
         incident.explain(
             IncidentCauseKind::Application,
             reason,
-            "Look at the load of the service, and at what it calls",
+            format!(
+                "Look at the load of the service, and at what it calls. If only one instance is slow, callers avoid it with {}",
+                instances::ADAPTIVE
+            ),
         );
     } else if is_denied || incident.is_mostly(Reason::is_undelivered) || incident.alarm.symptoms().is_none() {
         incident.explain(IncidentCauseKind::Unknown, "no configuration change matches", why);
@@ -462,54 +449,13 @@ fn direct_roots(incidents: &[TrafficIncident], services: &[Option<&ServiceHealth
     incidents.iter().zip(services).map(root).collect()
 }
 
-/// Joins the incidents of services behind the same ingress.
-fn join_by_ingress(incidents: Vec<TrafficIncident>) -> Vec<TrafficIncident> {
-    let mut joined: Vec<TrafficIncident> = Vec::new();
-    let mut places: BTreeMap<(String, String), usize> = BTreeMap::new();
-    for mut incident in incidents {
-        if incident.blame != IncidentCauseKind::Ingress {
-            joined.push(incident);
-            continue;
-        }
-        let service = incident.alarm.service.clone();
-        let place = *places
-            .entry((incident.alarm.mesh.clone(), service.zone.clone()))
-            .or_insert(joined.len());
-        match joined.get_mut(place) {
-            Some(first) => {
-                first.alarm.join(incident.alarm);
-                first
-                    .services
-                    .extend(Some(service).filter(|service| !first.services.contains(service)));
-            }
-            None => {
-                incident.services = vec![service];
-                joined.push(incident);
-            }
-        }
-    }
-    for index in places.into_values() {
-        let TrafficIncident { alarm, summary, since, .. } = &mut joined[index];
-        let zones: BTreeSet<&str> = alarm.edges.iter().map(|edge| edge.from.zone.as_str()).collect();
-        *summary = format!(
-            "Calls from {} to {} {}: {}",
-            listed(zones),
-            alarm.service.zone,
-            alarm.verb(),
-            alarm.extent()
-        );
-        *since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
-    }
-    joined
-}
-
 /// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
 pub fn of(evidence: &IncidentEvidence) -> IncidentList {
     let judge = DenialClassifier::new(&evidence.catalog);
     let (rest, notices) = intended::separate(evidence, &judge);
     let evidence = &rest;
     let mut incidents: Vec<TrafficIncident> = alarms::of(&evidence.findings).into_iter().map(TrafficIncident::new).collect();
-    let all = if incidents.is_empty() {
+    let all = if incidents.is_empty() && avoided::edges(evidence).next().is_none() {
         Vec::new()
     } else {
         services::by_proxies(evidence)
@@ -536,7 +482,7 @@ pub fn of(evidence: &IncidentEvidence) -> IncidentList {
         let known = ingresses
             .entry(zone)
             .or_insert_with_key(|zone| health::ingress_problem(evidence, zone));
-        match ingress_problem(incident, *service, known.as_ref(), evidence) {
+        match ingress::problem(incident, *service, known.as_ref(), evidence) {
             Some(problem) => {
                 incident.alarm.cause = None;
                 incident.alarm.counts.reasons.clear();
@@ -578,8 +524,9 @@ pub fn of(evidence: &IncidentEvidence) -> IncidentList {
     for (incident, service) in incidents.iter_mut().zip(&services) {
         intended::mention(incident, *service, &notices);
     }
-    let mut alarms = join_by_ingress(incidents);
+    let mut alarms = ingress::join(incidents);
     alarms.extend(notices);
+    avoided::add(&mut alarms, &all, evidence);
     alarms.retain(|incident| incident.alarm.certain || incident.alarm.unknown.is_none());
     alarms.sort_by_key(|incident| (!incident.is_acute(), !incident.alarm.certain, incident.root.is_some()));
     let findings = evidence.findings.iter().filter_map(|window| window.findings.as_ref());

@@ -37,7 +37,7 @@ pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
 /// of a service whose proxies are unknown.
 fn add_calls(service: &mut ServiceHealth, incident: Option<&TrafficIncident>) {
     let (state, calls) = match (incident, bad_calls(service)) {
-        (Some(incident), _) if incident.blame == IncidentCauseKind::Denial => {
+        (Some(incident), _) if incident.blame == IncidentCauseKind::Denial || incident.is_avoidance_notice() => {
             (HealthState::Degraded, format!("{}. {}", incident.summary, incident.reason))
         }
         (Some(incident), _) => {

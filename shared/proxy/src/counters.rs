@@ -25,7 +25,7 @@ const QUESTIONS: [(&str, &str); 2] = [
             r"^listener\..+\.ssl\.connection_error$|",
             r"^ursa_|^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|retry|rx_reset|(pending|active)_overflow)|",
             r"upstream_cx_(total|destroy|destroy_local|overflow|connect_fail|none_healthy|tx_bytes_total|rx_bytes_total)|",
-            r"ssl\.(connection_error|fail_verify_error|fail_verify_san))$",
+            r"ssl\.(connection_error|fail_verify_error|fail_verify_san)|lua\.diverted\..+)$",
         ),
     ),
     (

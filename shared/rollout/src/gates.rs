@@ -97,6 +97,15 @@ impl Measure {
         }
     }
 
+    /// Returns the number of calls that would have gone to a bad instance, had their callers not avoided it.
+    fn diverted(self, counts: &CallCounts) -> u64 {
+        match self {
+            Self::Failed => counts.all_diverted().failing,
+            Self::Slow(_) => counts.all_diverted().slow,
+            Self::Refused | Self::Inconclusive => 0,
+        }
+    }
+
     /// Returns the smallest rise in the share of bad calls that can fail a gate. `share` is the fraction of calls that go through changed
     /// proxies.
     ///
@@ -164,6 +173,8 @@ struct Tally {
     denied: f64,
     /// The number of failed calls that may have failed in a zone without the changes.
     elsewhere: f64,
+    /// The number of bad calls that are only [diverted](CallCounts::diverted).
+    diverted: f64,
     /// Latency in milliseconds from which a call is slow. Set only for a single edge.
     limit: Option<f64>,
 }
@@ -207,7 +218,12 @@ impl Tally {
                 (float(counts.calls()), float(bad.min(counts.calls())))
             }
         };
-        let ((calls, bad), (earlier, earlier_bad)) = (count(now), baseline.map_or((float(ASSUMED_CALLS), 0.0), count));
+        let with_diverted = |counts: &CallCounts| {
+            let (calls, bad) = count(counts);
+            (calls, (bad + float(measure.diverted(counts))).min(calls))
+        };
+        let (calls, bad) = with_diverted(now);
+        let (earlier, earlier_bad) = baseline.map_or((float(ASSUMED_CALLS), 0.0), with_diverted);
         (calls > 0.0).then(|| Self {
             calls,
             with_changes: calls * share,
@@ -217,6 +233,7 @@ impl Tally {
             unexplained: if baseline.is_none() { bad } else { 0.0 },
             denied: 0.0,
             elsewhere: 0.0,
+            diverted: bad - count(now).1,
             limit,
         })
     }
@@ -230,6 +247,7 @@ impl Tally {
         self.unexplained += other.unexplained;
         self.denied += other.denied;
         self.elsewhere += other.elsewhere;
+        self.diverted += other.diverted;
     }
 
     /// The share of bad calls now, and before.
@@ -270,7 +288,12 @@ impl Tally {
             (Measure::Failed, _) => "failed".to_owned(),
         };
         let (now, before) = self.shares();
-        let numbers = format!("{} of {} {group} {what} ({:.1} %)", self.bad, self.calls, now * 100.0);
+        let or_diverted = if self.diverted > 0.0 {
+            ", or were diverted from a bad instance"
+        } else {
+            ""
+        };
+        let numbers = format!("{} of {} {group} {what}{or_diverted} ({:.1} %)", self.bad, self.calls, now * 100.0);
         match self.lacks_baseline() {
             true if self.is_mostly_denied() => format!("{numbers} after the rollout changed who may call"),
             true => format!("{numbers}, and there are no earlier calls to compare with"),

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::cause::{self, AffectedEdge, ChangedEdgeCounts, ConfigChange, SuspectedCause};
 use crate::counts::CallCounts;
 use crate::detector::{AlarmKind, AnomalyLevel, EdgeHealth};
+use crate::diverted::AvoidanceCause;
 use crate::edge::{CalledServicePort, CallingWorkload, TrafficEdge};
-use crate::findings::{DegradationReport, DegradedEdge};
+use crate::findings::{DegradationReport, DegradedEdge, DivertingEdge};
 use crate::ledger::TrafficWindow;
 use crate::monitor::MINUTE;
 use crate::reason::Reason;
@@ -112,6 +113,41 @@ pub fn describe_silence(at: u64, what: AlarmKind, counts: &CallCounts) -> String
 }
 
 impl TrafficAlarm {
+    /// Returns the notice for the edges to one service whose callers avoid an instance. Its `share` is that of the diverted calls.
+    pub fn of_diverted_calls(edges: &[&DivertingEdge]) -> Option<Self> {
+        let (first, mut counts) = (edges.first()?, CallCounts::default());
+        edges.iter().for_each(|one| counts.add_calls(&one.counts));
+        let (diverted, callers) = (counts.all_diverted(), BTreeSet::from_iter(edges.iter().map(|one| &one.edge.from)));
+        (diverted.total() > 0).then(|| Self {
+            mesh: first.edge.mesh.clone(),
+            service: first.edge.to.without_port(),
+            what: match diverted.cause() {
+                AvoidanceCause::Failing => AlarmKind::Failed,
+                AvoidanceCause::Slow => AlarmKind::Slow,
+            },
+            certain: false,
+            since: edges.iter().fold(first.since, |since, one| since.min(one.since)),
+            caller_count: callers.len(),
+            callers: callers.into_iter().take(CALLERS).cloned().collect(),
+            calls_per_second: edges
+                .iter()
+                .map(|one| number(one.counts.calls()) / number(one.seconds.max(1)))
+                .sum(),
+            share: (number(diverted.total()) / number(counts.calls().max(1))).min(1.0),
+            usual_share: 0.0,
+            expected_share: 0.0,
+            p95: None,
+            usual_p95: None,
+            cause: None,
+            others: Vec::new(),
+            recovering: None,
+            unknown: None,
+            last_bad: None,
+            edges: edges.iter().map(|one| one.edge.clone()).collect(),
+            counts,
+        })
+    }
+
     pub fn extent_of_harm(&self) -> AlarmImpact {
         AlarmImpact {
             what: self.what,

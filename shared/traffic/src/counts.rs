@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::diverted::DivertedCalls;
 use crate::latency::LatencyHistogram;
 use crate::outside::{DetectedPassthroughProtocol, MAX_HOSTS, PassthroughHostTraffic};
 use crate::reason::Reason;
@@ -88,6 +89,9 @@ pub struct CallCounts {
     /// Number of failures for each instance, by its address, or by its id if it is in another zone. The history does not keep these numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<String, u64>,
+    /// The calls that were kept away from each instance, which is named as in `instances`. The history does not keep these numbers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub diverted: BTreeMap<String, DivertedCalls>,
     /// The called hosts. Set only for calls to addresses outside of the mesh.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<PassthroughHostTraffic>,
@@ -169,6 +173,7 @@ impl CallCounts {
         self.retries = self.retries.saturating_add(other.retries);
         other.reasons.iter().for_each(|(reason, calls)| self.add_reason(*reason, *calls));
         other.instances.iter().for_each(|(host, calls)| self.add_instance(host, *calls));
+        other.diverted.iter().for_each(|(host, calls)| self.add_diverted(host, *calls));
         other.hosts.iter().for_each(|host| host.add_to(&mut self.hosts));
     }
 
@@ -199,6 +204,22 @@ impl CallCounts {
             let sum = self.instances.entry(instance.to_owned()).or_default();
             *sum = sum.saturating_add(calls);
         }
+    }
+
+    /// Adds to [`CallCounts::diverted`]. Beyond eight instances, the calls count for `others`.
+    pub fn add_diverted(&mut self, instance: &str, calls: DivertedCalls) {
+        let has_room = self.diverted.len() < MAX_INSTANCES || self.diverted.contains_key(instance);
+        if calls.total() > 0 {
+            let instance = if has_room && instance.len() <= 63 { instance } else { "others" };
+            self.diverted.entry(instance.to_owned()).or_default().add(calls);
+        }
+    }
+
+    /// Returns the diverted calls of all instances.
+    pub fn all_diverted(&self) -> DivertedCalls {
+        let mut sum = DivertedCalls::default();
+        self.diverted.values().for_each(|calls| sum.add(*calls));
+        sum
     }
 
     /// The number of calls with a reason that `is_wanted` accepts.
@@ -233,10 +254,12 @@ impl CallCounts {
     pub fn is_valid(&self) -> bool {
         let has_room = self.zones.len() <= MAX_ZONES && self.reasons.len() <= MAX_REASONS + 1 && self.instances.len() <= MAX_INSTANCES;
         let has_valid_hosts = self.hosts.len() <= MAX_HOSTS + 1 && self.hosts.iter().all(PassthroughHostTraffic::is_valid);
+        let mut names = self.zones.keys().chain(self.instances.keys()).chain(self.diverted.keys());
         self.latency.is_valid()
             && has_valid_hosts
             && has_room
-            && self.zones.keys().chain(self.instances.keys()).all(|name| name.len() <= 63)
+            && self.diverted.len() <= MAX_INSTANCES + 1
+            && names.all(|name| name.len() <= 63)
     }
 
     /// Returns the increase of the counters since `before`. If the counters of connections or bytes have decreased, Envoy has restarted or

@@ -21,6 +21,9 @@ pub struct DegradationReport {
     /// The edges that are not degraded yet, although many of their newest calls have failed. An alarm about their caller may be their effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing: Vec<FailingEdge>,
+    /// The edges whose callers avoid an instance.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diverting: Vec<DivertingEdge>,
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
@@ -81,6 +84,19 @@ pub struct FailingEdge {
     pub edge: TrafficEdge,
     /// Number of these calls.
     pub bad: u64,
+}
+
+/// An edge whose callers have avoided an instance in the last minute.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DivertingEdge {
+    #[serde(flatten)]
+    pub edge: TrafficEdge,
+    /// The time since which calls have been diverted in every minute, in seconds since 1970.
+    pub since: u64,
+    /// The counts since then, of at most the last minute.
+    pub counts: CallCounts,
+    /// The period that `counts` covers, in seconds.
+    pub seconds: u64,
 }
 
 /// A degraded edge.

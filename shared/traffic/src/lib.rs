@@ -18,6 +18,7 @@ pub mod counts;
 pub mod coverage;
 pub mod deploys;
 pub mod detector;
+pub mod diverted;
 pub mod edge;
 pub mod findings;
 pub mod handshakes;

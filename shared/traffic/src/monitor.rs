@@ -376,6 +376,7 @@ impl TrafficMonitor {
             edges: edges.collect(),
             changes,
             failing,
+            diverting: ledger.diverting(now, &wanted),
             new_edges: self
                 .watches
                 .iter()

@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 
 use crate::counts::CallCounts;
+use crate::diverted::{self, AvoidanceCause, DivertedCalls};
 use crate::reason::Reason;
 
 /// The feature flag with which a sidecar announces that it reads the outcome counters.
@@ -80,6 +81,8 @@ pub enum CallOutcome {
     Unconnected(Reason),
     /// A call to this instance may have failed. The call is also counted under another outcome.
     SuspectInstance(String),
+    /// Adaptive round robin has kept a call away from this instance. The call is also counted under another outcome.
+    Diverted(String, AvoidanceCause),
 }
 
 /// The meaning of one counter's name.
@@ -95,6 +98,10 @@ pub struct OutcomeCounterName<'a> {
 impl<'a> OutcomeCounterName<'a> {
     /// Parses the name of an Envoy counter. Returns `None` if the name has another format, or if it does not identify a called service.
     pub fn parse(name: &'a str) -> Option<Self> {
+        if let Some((called, host, cause)) = diverted::parse_counter(name) {
+            let (cluster, outcome) = (called, CallOutcome::Diverted(host.to_owned(), cause));
+            return Some(Self { called, cluster, outcome });
+        }
         if let Some(tag) = name.strip_prefix(FAILURES.0) {
             let (called, host) = tag.strip_prefix(".calls.at.")?.split_once(' ')?;
             // For an instance in another zone, `host` is an SNI, and its first label is the instance's id.
@@ -293,8 +300,10 @@ pub fn count_connections(counts: &mut CallCounts, outcomes: &CallsByOutcome, con
 
 fn add_instances(counts: &mut CallCounts, outcomes: &CallsByOutcome) {
     for (outcome, calls) in outcomes {
-        if let (CallOutcome::SuspectInstance(host), false) = (outcome, counts.reasons.is_empty()) {
-            counts.add_instance(host, *calls);
+        match outcome {
+            CallOutcome::SuspectInstance(host) if !counts.reasons.is_empty() => counts.add_instance(host, *calls),
+            CallOutcome::Diverted(host, cause) => counts.add_diverted(host, DivertedCalls::new(*cause, *calls)),
+            _ => {}
         }
     }
 }
@@ -353,6 +362,9 @@ mod tests {
         for (host, instance) in [("10.0.0.7:80", "10.0.0.7:80"), ("x7q.sni.msvc.default", "x7q")] {
             let found = outcome(&format!("ursa_failures.calls.at.kri_a.b {host}"));
             assert_eq!(found.1, CallOutcome::SuspectInstance(instance.to_owned()));
+            let diverted = CallOutcome::Diverted(instance.to_owned(), AvoidanceCause::Slow);
+            let found = outcome(&format!("cluster.kri_a.b.lua.diverted.slow.{instance}"));
+            assert_eq!(found, ("kri_a.b".to_owned(), diverted));
         }
     }
 

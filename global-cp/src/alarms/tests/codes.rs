@@ -19,7 +19,11 @@ use ursa_state::{
     records::{InternalRecordKind, UnreadableRecord},
 };
 use ursa_traffic::{
-    CallCounts, CalledServicePort, Reason, TrafficReport, TrafficWindow, ledger::ReportingProxy, monitor::TrafficMonitor,
+    CallCounts, CalledServicePort, Reason, TrafficReport, TrafficWindow,
+    diverted::{AvoidanceCause, DivertedCalls},
+    findings::{DegradedEdge, DivertingEdge},
+    ledger::ReportingProxy,
+    monitor::TrafficMonitor,
     report::ClusterTraffic,
 };
 
@@ -109,6 +113,18 @@ fn with_fault(code: FindingCode) -> Observation {
         FindingCode::CallsFail => all.call(500, 5.0),
         FindingCode::CallsDenied => all.call(403, 5.0),
         FindingCode::CallsSlow => all.call(200, 900.0),
+        FindingCode::InstanceFailing => {
+            all.call(500, 5.0);
+            let findings = all.evidence.findings[0].findings.as_mut().unwrap();
+            let DegradedEdge { edge, mut counts, .. } = findings.edges.remove(0);
+            counts.add_diverted("192.0.2.1:80", DivertedCalls::new(AvoidanceCause::Failing, 9));
+            findings.diverting = vec![DivertingEdge {
+                edge,
+                since: 1,
+                counts,
+                seconds: 60,
+            }];
+        }
         FindingCode::ZoneOffline => all.put(Kind::Zone, "west", &[], json!({})),
         FindingCode::IngressDown => {
             all.proxy("gate", &[(labels::LISTENER_ZONE_INGRESS, "enabled")]);

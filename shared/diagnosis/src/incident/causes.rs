@@ -50,7 +50,13 @@ pub(super) fn explain_by_deploy(incident: &mut TrafficIncident, service: Option<
         .iter()
         .flat_map(|zone| &zone.findings)
         .flat_map(|zone| &zone.deploys);
-    let Some(deploy) = all.rfind(|deploy| is_own(deploy) && deploy.precedes(alarm.since)) else {
+    // The start of one instance does not explain the failures of another. A longer list of instances may be incomplete.
+    let culprit = service.and_then(|service| super::instances::culprit(incident, service, evidence));
+    let has_culprit = |deploy: &deploys::WorkloadDeploy| match (&deploy.started[..], &culprit) {
+        ([only], Some(name)) => only == name || only.starts_with(&format!("{name}.")),
+        _ => true,
+    };
+    let Some(deploy) = all.rfind(|deploy| is_own(deploy) && deploy.precedes(alarm.since) && has_culprit(deploy)) else {
         return false;
     };
     let version = if deploy.version.is_empty() {

@@ -30,7 +30,7 @@ pub(super) fn behind(service: &ServiceHealth, evidence: &IncidentEvidence) -> Ve
 
 /// Whether `host` in a caller's statistics refers to this Dataplane. `host` is an address for a proxy in the caller's zone, and an instance id for one in
 /// another zone.
-fn is_host(proxy: &Resource, host: &str) -> bool {
+pub(super) fn is_host(proxy: &Resource, host: &str) -> bool {
     let Some((address, _port)) = host.rsplit_once(':') else {
         // In its own zone, the name of a Pod's Dataplane ends in the namespace.
         let namespace = proxy.label(labels::K8S_NAMESPACE).map(|namespace| format!(".{namespace}"));
@@ -62,6 +62,22 @@ pub(super) fn culprit(incident: &TrafficIncident, service: &ServiceHealth, evide
     let at_instances: u64 = proxies.iter().map(|proxy| failures(proxy)).sum();
     let is_alone = own * 10 >= at_instances * 9 && own * 4 >= counts.failed() && incident.alarm.share < 0.9;
     (is_alone && own > 0 && proxies.len() > 1).then(|| culprit.display_name().to_owned())
+}
+
+/// The setting of a MeshLoadBalancingStrategy that turns on adaptive round robin.
+pub(super) const ADAPTIVE: &str = "`loadBalancer: {type: RoundRobin, roundRobin: {adaptive: true}}` in a MeshLoadBalancingStrategy";
+
+/// Says which policy keeps calls away from one failing instance.
+pub(super) fn remedy(incident: &TrafficIncident) -> String {
+    if incident.is_mostly(Reason::is_answer) {
+        format!("Callers avoid such an instance with {ADAPTIVE}")
+    } else if incident.is_mostly(|reason| matches!(reason, Reason::Timeout | Reason::Abandoned)) {
+        format!(
+            "HTTP callers avoid an instance that hangs with {ADAPTIVE}, if the service has a short `streamIdleTimeout` in a MeshTimeout's `rules`"
+        )
+    } else {
+        "The `outlierDetection` of a MeshCircuitBreaker can eject it, with `maxEjectionPercent: 50`".to_owned()
+    }
 }
 
 /// Returns what is wrong with the application and what to do, if the calls cannot connect because each sidecar of the service refuses a port.

@@ -16,6 +16,7 @@ use ursa_traffic::{
 use super::*;
 use crate::why::tests::{FRONTEND, Mesh, NOW, labels, permission};
 
+mod avoided;
 mod ingress;
 mod intended;
 

@@ -132,8 +132,8 @@ impl MetricFilter {
         };
         let any = |tests: &[NameMatcher]| tests.iter().any(|test| test.takes(name));
         // Do not export Ursa's counters of call outcomes (`envoy_ursa_*`). Their format is internal, and the zone control plane exports the
-        // same data.
-        let of_base = of_base && !name.starts_with("envoy_ursa_");
+        // same data. The counters of diverted calls have an address in their name.
+        let of_base = of_base && !name.starts_with("envoy_ursa_") && !name.contains("_lua_diverted_");
         (of_base && !any(&self.exclude)) || any(&self.include)
     }
 

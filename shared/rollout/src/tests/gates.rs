@@ -113,6 +113,19 @@ fn rollback_reason_names_the_calls_and_their_figures() {
 }
 
 #[test]
+fn bad_change_is_rolled_back_although_callers_avoid_its_instance() {
+    let diverting = Calls { diverted: 0.3, ..USUAL };
+    let status = started(1, USUAL, diverting).finish();
+    assert_eq!(status.phase, RolloutPhase::TakenBack);
+    assert!(
+        status.message.contains("or were diverted from a bad instance"),
+        "{}",
+        status.message
+    );
+    assert_eq!(started(1, diverting, diverting).finish().phase, RolloutPhase::Succeeded);
+}
+
+#[test]
 fn rollback_reason_names_a_caller_even_if_only_the_total_is_significant() {
     let reason = |seed| {
         let usual = Calls {

@@ -22,6 +22,7 @@ use ursa_state::{
 use ursa_traffic::{
     CallCounts, CalledServicePort, CallingWorkload, Reason, TrafficEdge, TrafficQuery, TrafficWindow,
     counts::AttemptCounts,
+    diverted::{AvoidanceCause, DivertedCalls},
     ledger::{EdgeTraffic, TrafficReportCoverage},
     picture::MissingZone,
 };
@@ -44,6 +45,8 @@ pub(super) struct Calls {
     pub(super) latency: f64,
     /// The share of calls that take five seconds longer.
     pub(super) downloads: f64,
+    /// The share of calls that callers keep away from a failing instance.
+    pub(super) diverted: f64,
     /// Whether the calls use a pool of TCP connections. Only failed calls open a connection.
     pub(super) is_pooled: bool,
 }
@@ -54,6 +57,7 @@ pub(super) const USUAL: Calls = Calls {
     refused: 0.01,
     latency: 20.0,
     downloads: 0.0,
+    diverted: 0.0,
     is_pooled: false,
 };
 
@@ -358,6 +362,10 @@ impl Mesh {
                 counts.classified += u64::from(self.has_outcomes);
                 counts.status_5xx += u64::from(luck < calls.failed);
                 counts.status_4xx += u64::from(luck > 1.0 - calls.refused);
+                counts.add_diverted(
+                    "192.0.2.1:80",
+                    DivertedCalls::new(AvoidanceCause::Failing, u64::from(luck < calls.diverted)),
+                );
                 let download = if time > 1.0 - calls.downloads { 5000.0 } else { 0.0 };
                 counts
                     .latency
