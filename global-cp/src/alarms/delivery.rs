@@ -30,7 +30,7 @@ pub(super) struct Delivery {
     receiver: Arc<Receiver>,
     /// The versions that the receiver has accepted and the store lacks, by the id and the opening time of the alarm. They keep a message
     /// from being repeated while the store takes no writes.
-    unrecorded: BTreeMap<(String, Timestamp), u32>,
+    unrecorded: BTreeMap<(String, Timestamp), (u32, Timestamp)>,
     /// Why the last request failed.
     failure: Option<String>,
     repeat: Deadline,
@@ -168,7 +168,8 @@ impl Delivery {
                         resolved = record.ended.is_some(),
                         "a notification was sent"
                     );
-                    self.unrecorded.insert((record.id.clone(), record.opened), record.version);
+                    self.unrecorded
+                        .insert((record.id.clone(), record.opened), (record.version, Timestamp::now()));
                     self.refusals.remove(&record.id);
                 }
                 self.repeat.renew(REPEAT);
@@ -179,9 +180,8 @@ impl Delivery {
 
     fn mark_sent(&self, ledger: &mut Ledger) {
         for record in &mut ledger.records {
-            if let Some(version) = self.unrecorded.get(&(record.id.clone(), record.opened)) {
-                let sent = record.sent.entry(self.receiver.name.clone()).or_default();
-                *sent = (*sent).max(*version);
+            if let Some((version, at)) = self.unrecorded.get(&(record.id.clone(), record.opened)) {
+                record.mark_sent(&self.receiver.name, *version, *at);
             }
         }
     }

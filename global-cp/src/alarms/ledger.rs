@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use ursa_api::alarms::{AlarmAcknowledgement, AlarmDescription, AlarmSeverity, AlarmSilence, AlarmState, OnCallAlarm};
+use ursa_api::alarms::{AlarmAcknowledgement, AlarmDescription, AlarmSeverity, AlarmSilence, AlarmState, OnCallAlarm, SentNotification};
 use ursa_diagnosis::{FindingCode, FindingSubject, recovery::AlarmBaseline};
 use ursa_model::{Timestamp, labels::WritingControlPlane};
 use ursa_rest::Error;
@@ -26,7 +26,7 @@ use super::{
 pub(super) const MAX_OPEN: usize = 50;
 /// Maximum number of resolved alarms that are kept.
 const MAX_RESOLVED: usize = 100;
-/// Maximum number of baselines of an alarm, and of its earlier alerts.
+/// Maximum number of baselines of an alarm, of its earlier alerts, and of its notifications.
 const MAX_KEPT: usize = 16;
 /// An alarm whose calls fail again after this many milliseconds without calls is sent again.
 pub(super) const FORGOTTEN: u64 = 15 * 60 * 1000;
@@ -72,6 +72,9 @@ pub(super) struct Record {
     pub(super) version: u32,
     /// For each receiver, the version that it has accepted.
     pub(super) sent: BTreeMap<String, u32>,
+    /// The last notifications that receivers have accepted, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notifications: Vec<SentNotification>,
     roots: BTreeSet<Subject>,
     subjects: BTreeSet<Subject>,
     sources: BTreeSet<Source>,
@@ -312,6 +315,22 @@ impl Record {
         selector.selects_all() || self.selected_by.contains(receiver) || self.sent.contains_key(receiver)
     }
 
+    /// Records that a receiver accepted this version of the alarm `at` that time. A repeated call changes nothing.
+    pub(super) fn mark_sent(&mut self, receiver: &str, version: u32, at: Timestamp) {
+        let about = match self.sent.get(receiver) {
+            Some(known) if *known >= version => return,
+            _ if self.ended.is_some() && version == self.version => "end",
+            Some(_) => "update",
+            None => "start",
+        };
+        self.sent.insert(receiver.to_owned(), version);
+        let (receiver, at, about) = (receiver.to_owned(), at.rfc3339(), about.to_owned());
+        self.notifications.push(SentNotification { receiver, at, about });
+        if self.notifications.len() > MAX_KEPT {
+            self.notifications.remove(0);
+        }
+    }
+
     pub(super) fn is_sent_to(&self, receiver: &str) -> bool {
         self.sent.get(receiver) == Some(&self.version)
     }
@@ -333,6 +352,7 @@ impl Record {
             ended: self.ended.map(Timestamp::rfc3339),
             acknowledged: self.acknowledged.clone(),
             notified: self.sent.keys().cloned().collect(),
+            notifications: self.notifications.clone(),
         }
     }
 }

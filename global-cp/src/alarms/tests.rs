@@ -64,7 +64,8 @@ impl Chat {
                 .iter_mut()
                 .filter(|one| !self.is_down && !one.is_sent_to("chat") && one.is_for("chat", &self.selectors["chat"]))
             {
-                let sent = record.sent.insert("chat".to_owned(), record.version);
+                let sent = record.sent.get("chat").copied();
+                record.mark_sent("chat", record.version, self.now);
                 let message = messages::slack(record, sent, "");
                 lines.extend(message.map(|message| message["text"].as_str().unwrap().lines().next().unwrap().to_owned()));
             }
@@ -460,4 +461,18 @@ fn stored_alarm_format_round_trips_unchanged() {
         r#""failures":{"pager":"down"},"silences":[],"nodes":{},"generation":4}"#
     );
     assert_eq!(serde_json::to_string(&serde_json::from_str::<Ledger>(text).unwrap()).unwrap(), text);
+}
+
+#[test]
+fn alarm_lists_each_notification_once() {
+    let (mut record, now) = (super::ledger::Record::default(), Timestamp(1_800_000_000_000));
+    for _ in 0..2 {
+        record.mark_sent("chat", record.version, now);
+    }
+    record.acknowledge(Some(Default::default()));
+    record.mark_sent("chat", record.version, now);
+    record.resolve(now, None);
+    record.mark_sent("chat", record.version, now);
+    let sent = record.shown(&Observation::default(), now).notifications;
+    assert_eq!(Vec::from_iter(sent.iter().map(|one| &one.about)), ["start", "update", "end"]);
 }

@@ -38,6 +38,9 @@ pub struct OnCallAlarm {
     pub acknowledged: Option<AlarmAcknowledgement>,
     /// The receivers that have accepted a notification about the alarm.
     pub notified: Vec<String>,
+    /// The newest notifications that receivers have accepted, oldest first. A release before 0.7 does not record them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notifications: Vec<SentNotification>,
     /// The evidence for the state, such as the calls that have succeeded. It is absent if the summary says all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub assessment: Option<Assessment>,
@@ -50,6 +53,17 @@ pub struct OnCallAlarm {
     /// The services whose bad calls belong to the alarm now.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub affected: Vec<CalledServicePort>,
+}
+
+/// A notification about an alarm that a receiver has accepted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct SentNotification {
+    pub receiver: String,
+    /// The time of sending, in RFC 3339.
+    pub at: String,
+    /// What it told the receiver: `start`, `end`, or `update` for an acknowledgement or a turn for the worse.
+    pub about: String,
 }
 
 /// The description of an alarm's problem: its severity, its place, its cause and advice.

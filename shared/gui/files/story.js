@@ -12,6 +12,8 @@ const CHANGES = 8;
 /** The start of an alarm is an estimate. It can lie up to this many milliseconds before the change that caused it. */
 const MAX_ERROR = 5_000;
 
+const SENT = { update: 'An update', end: 'The end of the alarm' };
+
 const by = (actor) => actor && `, by ${actor}`;
 
 /** Returns the entry for the change that the alarm `blamed` names, and the `others` of `revisions`. */
@@ -29,10 +31,14 @@ function useBlamedChange(blamed, revisions) {
   return { entry: { time, word: 'before', place: 0, text }, others: revisions.filter((one) => !isHere || one.revision !== revision) };
 }
 
-/** Says which receivers have accepted a notification about an alarm, or why none has. */
-function notificationsOf({ notified = [], silence, ended }, receivers) {
+/** Returns the entry for a notification that a receiver has accepted. */
+const ofSent = ({ receiver, at, about }) => ({ time: at, text: `${SENT[about] ?? 'A notification'} was sent to ${receiver}` });
+
+/** Says which receivers lack a notification about an alarm, and why. For an alarm without times of sending, it also says which have one. */
+function notificationsOf({ notified = [], notifications, silence, ended }, receivers) {
   const failing = receivers.filter(({ name, problem }) => problem && !ended && !notified.includes(name));
   const failures = failing.map(({ name, problem }) => `Notifications do not reach ${name}: ${problem}`);
+  if (notifications) return failures;
   if (notified.length) return [`A notification was sent to ${notified.join(', ')}`, ...failures];
   if (!receivers.length) return ['No notification was sent: there is no receiver'];
   if (silence) return ['No notification was sent: a silence covers the alarm'];
@@ -57,7 +63,7 @@ export function Story({ alarm, parts, blamed, revisions, deploys, receivers }) {
     text: html`<a href=${pageOf(one.mesh, one.service)}>${one.summary}</a>${one.root && ', as a consequence'}`,
   });
   const ofRevision = ({ revision, time, actor, changes }) => ({ time, text: html`Change in <${Revision} number=${revision} />: ${describe(changes)}${by(actor)}` });
-  // The API does not say when a notification was sent. So its entry has a word for the time, and follows the alarms that began together.
+  // An entry without a time has a word in its place, and follows the alarms that began together.
   const ofNotification = (text) => ({ word: since ? 'then' : 'so far', place: since ? Date.parse(since) + MAX_ERROR : 0, text });
   const placeOf = ({ time, place }) => (time ? Date.parse(time) : place);
   const entries = [
@@ -69,6 +75,7 @@ export function Story({ alarm, parts, blamed, revisions, deploys, receivers }) {
     { time: escalated, text: 'It got worse' },
     { time: acknowledged?.at, text: `${acknowledged?.by || 'Somebody'} acknowledged it` },
     { time: ended, text: 'The alarm ended' },
+    ...(alarm.notifications ?? []).map(ofSent),
   ].filter((entry) => entry?.time || entry?.word).toSorted((a, b) => placeOf(a) - placeOf(b));
   return entries.length > 0 && html`<h2>Timeline</h2>
     <ol class="story">${entries.map(({ time, word, text }) => html`<li>

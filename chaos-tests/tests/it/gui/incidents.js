@@ -25,7 +25,7 @@ const checks = [
 ];
 const tracked = {
   id: 'a1', state: 'firing', severity: 'critical', summary: 'Calls to cart fail: 100%', mesh: 'default', called: cart, affected: [cart, service('db')],
-  since: ago(40), notified: ['chat'],
+  since: ago(40), notified: ['chat'], notifications: [{ receiver: 'chat', at: ago(39), about: 'start' }],
 };
 const responses = {
   '/traffic/alarms': { alarms },
