@@ -2,7 +2,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, each with a hint about its equivalent.
-const HINTS: [(&[&str], &str); 12] = [
+const HINTS: [(&[&str], &str); 15] = [
     (
         &["logs", "log"],
         "the log of a proxy is where it runs: `journalctl`, or `kubectl logs POD -c kuma-sidecar`. `ursactl events proxy NAME` says what the \
@@ -42,6 +42,15 @@ const HINTS: [(&[&str], &str); 12] = [
         &["exec", "port-forward", "proxy"],
         "ursactl talks only to control planes; `ursactl why CALLER SERVICE` says whether a call works",
     ),
+    (&["status", "health"], "`ursactl check` says whether anything is wrong"),
+    (
+        &["drain", "cordon", "uncordon"],
+        "`ursactl zone drain ZONE` moves the calls out of a zone, and `ursactl zone undrain ZONE` moves them back",
+    ),
+    (
+        &["canary", "split"],
+        "a MeshHTTPRoute with weights splits the calls: `ursactl explain meshhttproute`, and \"Release a canary\" in the manual",
+    ),
     (&["cluster-info"], "`ursactl cluster status` shows the nodes of the control plane"),
     (&["export"], "`ursactl get TYPE -o yaml` writes what `apply` takes"),
 ];
@@ -59,7 +68,8 @@ const FLAG_HINTS: [(&[&str], &str); 2] = [
 ];
 
 /// Words that users give to `get` although they are no types, each with the command to use.
-const TYPE_HINTS: [(&[&str], &str); 5] = [
+const TYPE_HINTS: [(&[&str], &str); 6] = [
+    (&["route", "routes"], "`ursactl get meshhttproutes,meshtcproutes` lists the routes"),
     (&["pod", "pods", "po"], "`ursactl get proxies` lists the Pods that have a sidecar"),
     (&["node", "nodes"], "`ursactl cluster status` shows the nodes of the control plane"),
     (&["token", "tokens"], "`ursactl token list` shows the tokens"),

@@ -87,6 +87,8 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     }
     if kind.name == "MeshTrafficPermission" {
         head.extend(["DECISION", "CALLERS"]);
+    } else if kind.policy.is_some() {
+        head.push("TO");
     }
     head
 }
@@ -135,6 +137,7 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "LABELS") => labels(resource).join(",").into(),
         (_, "WORKLOAD") => reported_workload(resource).into(),
         (_, "TARGET") => target(resource).into(),
+        (_, "TO") => destinations(resource).into(),
         (_, "DECISION") => decision(resource),
         (_, "CALLERS") => callers(resource).into(),
         ("Enrolment", _) => spec(resource)
@@ -221,6 +224,22 @@ fn target(policy: &Value) -> String {
     shown.join(" ")
 }
 
+/// Names the destinations in a policy's `to`, such as `backend`. Empty if the policy names no other one than the whole mesh.
+fn destinations(policy: &Value) -> String {
+    let items = policy["spec"]["to"].as_array().into_iter().flatten();
+    let name = |TargetRef {
+                    kind, name, mut labels, ..
+                }| {
+        let name = labels.remove(ursa_model::labels::DISPLAY_NAME).unwrap_or(name);
+        if name.is_empty() { kind } else { name }
+    };
+    let names = BTreeSet::from_iter(items.filter_map(|item| typed(&item["targetRef"]).ok()).map(name));
+    match names.iter().all(|name| name == "Mesh") {
+        true => String::new(),
+        false => ursa_diagnosis::listed(names),
+    }
+}
+
 /// Returns the entries of a permission that allow calls, and those that deny calls.
 fn entries(permission: &Value) -> [Vec<PermissionMatch>; 2] {
     let (mut allow, mut deny) = (Vec::new(), Vec::new());
@@ -302,6 +321,13 @@ mod tests {
             let expected = [Some(shown), Some("shop"), stored].map(|text| text.map(Cell::from));
             assert_eq!(["NAME", "NAMESPACE", "STORED-NAME"].map(cell), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn policy_names_its_destinations_unless_it_is_for_the_whole_mesh() {
+        let to = |target: Value| destinations(&json!({"spec": {"to": [{"targetRef": target}]}}));
+        assert_eq!(to(json!({"kind": "MeshService", "labels": {DISPLAY_NAME: "backend"}})), "backend");
+        assert_eq!(to(json!({"kind": "Mesh"})), "");
     }
 
     #[test]

@@ -157,7 +157,10 @@ impl RollbackArgs {
         warnings(&answer);
         let aborts = !plan.aborts_rollouts.is_empty();
         if changes.is_empty() && !aborts {
-            note("There is nothing to change.");
+            note(&format!(
+                "There is nothing to change: the resources are as they were after revision {}. To undo a change, name the revision before it.",
+                plan.to
+            ));
             // An earlier attempt may have made the change, and then have waited in vain.
             return match self.dry_run {
                 true => Ok(()),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use ursa_api::{alarms::AlarmList, lists::ListPage};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_diagnosis::incident::{IncidentCauseKind, IncidentList, TrafficIncident};
+use ursa_diagnosis::incident::{IncidentList, TrafficIncident};
 use ursa_diagnosis::services::ServiceHealthList;
 use ursa_model::labels::{K8S_NAMESPACE, WORKLOAD, WORKLOAD_NAME, ZONE};
 use ursa_model::read::nearest;
@@ -418,11 +418,7 @@ fn sentence(incident: &TrafficIncident, paint: Paint) -> String {
         summary, reason, advice, ..
     } = plain.as_ref().unwrap_or(incident);
     let colour = if incident.is_acute() { Colour::Red } else { Colour::Yellow };
-    let certainty = match (incident.alarm.certain, incident.blame) {
-        (true, _) => "",
-        (false, IncidentCauseKind::Denial) => "notice: ",
-        (false, _) => "maybe: ",
-    };
+    let certainty = if incident.alarm.certain { "" } else { "notice: " };
     let since = &incident.since;
     let head = format!(
         "{certainty}{summary}, since {} UTC ({} ago)",
@@ -545,7 +541,7 @@ mod tests {
         let expected = [
             "Calls to payments in west fail: 31%, usually 2.0%, since 14:02:11 UTC",
             "Most likely because of revision 840\n  -> See it: `ursactl diff --from 839 --to 840`",
-            "maybe: Calls to a\\u{1b}[2J fail",
+            "notice: Calls to a\\u{1b}[2J fail",
             "\n  It is so\n",
             "12 calls/s, <0.1% failed, 0% refused, in the last 60 seconds",
             "and 2 more",

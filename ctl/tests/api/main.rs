@@ -111,7 +111,7 @@ data: {"event":"delete","resource":{"mesh":"default","name":"a"}}
     let table = watch(&[]);
     let rows: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
     let wanted = [
-        vec!["NAME", "TARGET", "ZONE", "AGE", "CHANGE"],
+        vec!["NAME", "TARGET", "ZONE", "AGE", "TO", "CHANGE"],
         vec!["a", "Mesh"],
         vec!["long-name", "Mesh"],
         vec!["b", "Mesh", "new"],

@@ -67,7 +67,7 @@ async fn deploys_scaling_jobs_imports_idle_pools_and_a_lost_instance_page_nobody
         stay_well(&mesh, &chat, "an import beside an idle pool", 20).await;
         let traffic = async || mesh.clouds.ursactl(&["traffic"]).await.unwrap().1;
         wait::for_state("the refusals are a notice", traffic, |shown| {
-            shown.contains("maybe: Calls to store")
+            shown.contains("notice: Calls to store")
         })
         .await;
         import.stop().await;
