@@ -46,6 +46,11 @@ bench-calls: prerequisites envoy ## bench: the cost of a call between zones, thr
 	$(bench_programs)
 	@exec $(bench) scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
+bench-balancing: prerequisites envoy ## bench: four load balancers with slow and failing instances; 30 minutes | ZONES=1,2 CALLERS=1,20 SCENARIOS=slow,failing
+	$(bench_programs)
+	@ulimit -Sn hard; exec $(bench) scale balancing --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ZONES),--zones $(ZONES)) \
+	  $(if $(CALLERS),--callers $(CALLERS)) $(if $(SCENARIOS),--scenarios $(SCENARIOS))
+
 bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round trips of 20, 80 and 280 ms, beside the bare link and through a relay; 14 minutes | ROUND_TRIPS=ms,ms
 	$(bench_programs)
 	@exec $(bench) scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))

@@ -219,7 +219,7 @@ fn first_steps(demo: &DemoMesh, options: &DemoOptions) -> anyhow::Result<String>
         ],
     );
     add(
-        &"Break a service of the shop, and watch the page Map name it within 30 seconds. Then mend it:",
+        &"Break a service of the shop, and watch the GUI's first page name it within 30 seconds. Then mend it:",
         &["demo outage".to_owned(), "demo outage --end".to_owned()],
     );
     add(

@@ -248,8 +248,18 @@ impl TestMesh {
     /// # Errors
     /// If the proxy does not run, or the signal cannot be sent.
     pub fn signal_envoy(&self, name: &str, signal: Signal) -> anyhow::Result<()> {
-        let id = self.pid(name).with_context(|| format!("{name} does not run"))?;
-        Ok(children(id)?.into_iter().try_for_each(|id| kill(Pid::from_raw(id), signal))?)
+        Ok(self
+            .envoy_pids(name)?
+            .into_iter()
+            .try_for_each(|id| kill(Pid::from_raw(id), signal))?)
+    }
+
+    /// Returns the process ids of a proxy's Envoys.
+    ///
+    /// # Errors
+    /// If the proxy does not run.
+    pub fn envoy_pids(&self, name: &str) -> anyhow::Result<Vec<i32>> {
+        Ok(children(self.pid(name).with_context(|| format!("{name} does not run"))?)?)
     }
 
     /// Returns the process id of a running program.

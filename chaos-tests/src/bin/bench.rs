@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_bench::scale::{self, calls, clouds, cost, growth, large, proxies, rollouts, soak, start, traffic, watchers, zones};
+use ursa_bench::scale::{self, balancing, calls, clouds, cost, growth, large, proxies, rollouts, soak, start, traffic, watchers, zones};
 use ursa_bench::store::{StoreBenchOptions, StoreBenchmark, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
@@ -128,6 +128,21 @@ enum Scale {
         /// Number of one-second measurements of each mesh
         #[arg(long, value_name = "N", default_value_t = 10)]
         rounds: usize,
+    },
+    /// Compare load balancers when an instance is slow or fails, and when all is well
+    Balancing {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// 1 puts the callers into the zone of the service, and 2 into another zone
+        #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 2], value_parser = clap::value_parser!(u8).range(1..=2))]
+        zones: Vec<u8>,
+        /// Numbers of calling sidecars
+        #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 20], value_parser = clap::value_parser!(u8).range(1..=100))]
+        callers: Vec<u8>,
+        /// The scenarios, such as slow,failing [default: all]
+        #[arg(long, value_name = "NAME,NAME", value_delimiter = ',')]
+        scenarios: Option<Vec<balancing::BalancingScenario>>,
     },
     /// Measure writes, fail-over and calls over links with a long round trip, as ratios to the bare link
     Clouds {
@@ -367,6 +382,17 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             envoy,
             policies: policy,
             rounds: rounds.clamp(1, 1000),
+        }),
+        Scale::Balancing {
+            envoy,
+            zones,
+            callers,
+            scenarios,
+        } => scale::ScaleBenchmark::Balancing(balancing::BalancingBenchOptions {
+            envoy,
+            zones,
+            callers,
+            scenarios: scenarios.unwrap_or_else(|| balancing::BalancingScenario::ALL.into()),
         }),
         Scale::Clouds { envoy, round_trips } => scale::ScaleBenchmark::Clouds(clouds::MultiCloudBenchOptions {
             envoy,

@@ -11,6 +11,7 @@
 //! - [`soak`]: whether memory and disk level off under a month's changes
 //! - [`traffic`]: the cost of collecting call statistics, and how exact and up to date they are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
+//! - [`balancing`]: load balancers beside each other, with slow and failing instances
 //! - [`clouds`]: the effect of network latency between nodes and zones
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
 //! - [`cost`]: a mesh of two zones, compared with Kuma; [`migrate`]: the conversion of Kuma's files
@@ -21,6 +22,7 @@
 //! - [`grpc`]: connections; [`descriptors`]: checks the limit of open files
 //!
 //! The simulated clients use CPU on the same machine. The reports show how much.
+pub mod balancing;
 pub mod bootstrap;
 pub mod calls;
 pub mod clouds;
@@ -87,6 +89,8 @@ pub enum ScaleBenchmark {
     Traffic(traffic::TrafficBenchOptions),
     /// The cost of a cross-zone call ([`calls`]).
     Calls(calls::CallBenchOptions),
+    /// Load balancers with slow and failing instances ([`balancing`]).
+    Balancing(balancing::BalancingBenchOptions),
     /// The effect of network latency between nodes and zones ([`clouds`]).
     Clouds(clouds::MultiCloudBenchOptions),
     /// How well rollouts detect bad policies ([`rollouts`]).
@@ -110,6 +114,7 @@ impl ScaleBenchmark {
             Self::Soak(_) => "scale-soak",
             Self::Traffic(_) => "scale-traffic",
             Self::Calls(_) => "scale-calls",
+            Self::Balancing(_) => "scale-balancing",
             Self::Clouds(_) => "scale-clouds",
             Self::Rollouts(_) => "scale-rollouts",
             Self::Migrate => "scale-migrate",
@@ -127,6 +132,7 @@ impl ScaleBenchmark {
             Self::Storm(options) => options.rate,
             Self::Cost(options) => 2 * options.proxies,
             Self::Start(_) | Self::Calls(_) | Self::Clouds(_) | Self::Rollouts(_) | Self::Migrate => 1,
+            Self::Balancing(_) => balancing::CONNECTIONS,
             Self::Large(_) => large::CONNECTIONS,
             Self::Soak(_) => soak::CONNECTIONS,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
@@ -156,6 +162,7 @@ pub async fn run(part: &ScaleBenchmark, places: &ScaleBenchPaths) -> anyhow::Res
         ScaleBenchmark::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
         ScaleBenchmark::Soak(options) => Box::pin(soak::run(options, &places.bin, &data, &mut report)).await,
         ScaleBenchmark::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Balancing(options) => balancing::run(options, &places.bin, &data, &mut report).await,
         ScaleBenchmark::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
         ScaleBenchmark::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
         ScaleBenchmark::Migrate => migrate::run(&places.bin, &data, &mut report).await,

@@ -227,7 +227,8 @@ fn backends(rng: &mut StdRng, port: ModelPort) -> Value {
 
 fn strategy(rng: &mut StdRng) -> Value {
     if rng.random_ratio(1, 4) {
-        return json!({"loadBalancer": {"type": pick(rng, &["RingHash", "Maglev", "Random", "LeastRequest"])}});
+        let kind = pick(rng, &["RingHash", "Maglev", "Random", "LeastRequest", "RoundRobin"]);
+        return json!({"loadBalancer": {"type": kind, "roundRobin": {"adaptive": true}}});
     }
     let some = json!({"type": pick(rng, &["Only", "AnyExcept"]), "zones": [pick(rng, &ZONES)]});
     let to = pick(rng, &[json!({"type": "Any"}), json!({"type": "None"}), some.clone(), some]);

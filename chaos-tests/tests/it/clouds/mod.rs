@@ -1,4 +1,5 @@
 //! Tests Ursa with default settings over links like those between clouds. The tests check results only; `make bench-clouds` measures times.
+mod adaptive;
 mod calls;
 mod control_plane;
 mod endings;
