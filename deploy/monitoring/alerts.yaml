@@ -98,7 +98,7 @@ groups:
         annotations:
           summary: "Zones that are not connected to the global control plane: {{ $value }}"
           description: >-
-            Their services go on, but get no changes. `ursactl zones` names them. Start the control plane of the zone, or see in its log
+            Their services go on, but get no changes. `ursactl zone list` names them. Start the control plane of the zone, or see in its log
             why it does not reach the global control plane. Delete a zone that is gone for good: `ursactl delete zone NAME`.
             See docs/operate/troubleshooting.md#a-zone-is-behind
 
@@ -167,7 +167,7 @@ groups:
         annotations:
           summary: "Proxies in zone {{ $labels.zone }} that do not run their newest configuration: {{ $value }}"
           description: >-
-            They may let in callers whose permission is gone. `ursactl proxies` names them, and says why.
+            They may let in callers whose permission is gone. `ursactl get proxies` names them, and says why.
             See docs/operate/troubleshooting.md#a-proxy-is-behind
 
       - alert: UrsaConfigurationRefused
