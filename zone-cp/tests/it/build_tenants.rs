@@ -170,6 +170,8 @@ fn namespace_changes_no_call_between_other_namespaces() {
             plan.clusters
                 .retain(|name, _| alone.clusters.contains_key(name) || !name.starts_with("system_meshaccesslog_"));
             plan.warnings.clone_from(&alone.warnings);
+            // A retry that reads labels gives them to all endpoints of a proxy. Only the routes with that retry use them.
+            plan.has_endpoint_labels = alone.has_endpoint_labels;
             assert!(
                 plan == *alone,
                 "{}",
