@@ -46,7 +46,7 @@ bench-calls: prerequisites envoy ## bench: the cost of a call between zones, thr
 	$(bench_programs)
 	@exec $(bench) scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
-bench-balancing: prerequisites envoy ## bench: four load balancers with slow and failing instances; 30 minutes | ZONES=1,2 CALLERS=1,20 SCENARIOS=slow,failing
+bench-balancing: prerequisites envoy ## bench: four load balancers with slow and failing instances; 40 minutes | ZONES=1,2 CALLERS=1,20 SCENARIOS=slow,failing
 	$(bench_programs)
 	@ulimit -Sn hard; exec $(bench) scale balancing --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ZONES),--zones $(ZONES)) \
 	  $(if $(CALLERS),--callers $(CALLERS)) $(if $(SCENARIOS),--scenarios $(SCENARIOS))
