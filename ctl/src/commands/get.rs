@@ -59,7 +59,7 @@ impl ListOptions {
 
 #[derive(Args, Clone, Debug)]
 pub struct GetArgs {
-    /// What to show: `services`, `policies`, `events`, `alarms`, `service west/orders`, `zones,meshes`, `meshtimeout/a zone/b`
+    /// The types or resources to list: `services`, `policies`, `events`, `alarms`, `service west/orders`, `zones,meshes`, `meshtimeout/a zone/b`
     #[arg(value_name = "TYPE [NAME]", required = true)]
     words: Vec<String>,
     #[command(flatten)]

@@ -62,7 +62,7 @@ pub struct SentNotification {
     pub receiver: String,
     /// The time of sending, in RFC 3339.
     pub at: String,
-    /// What it told the receiver: `start`, `end`, or `update` for an acknowledgement or a turn for the worse.
+    /// The occasion of the notification: the alarm's `start`, its `end`, or an `update` because it was acknowledged or got worse.
     pub about: String,
 }
 

@@ -36,7 +36,7 @@ enum Type {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct View {
-    /// What to show of a proxy. `policies` also shows who may call a service, and the proxies that a policy applies to
+    /// The part of a proxy to show. `policies` also shows who may call a service, and the proxies that a policy applies to
     #[arg(long = "type", value_name = "WHAT", value_enum)]
     view: Option<Type>,
     /// Set Envoy's log level until it restarts: `debug`, or `http=debug` for one logger

@@ -25,7 +25,7 @@ const RECOVERY: u32 = 60;
 /// The length of a pause, and the time from one to the next.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
 
-/// What happens to the three instances of the service.
+/// A scenario of `bench scale balancing`: the load and the faults that the three instances of a service get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BalancingScenario {
     /// All are healthy. One call in ten takes ten times as long.
