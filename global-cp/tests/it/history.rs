@@ -82,16 +82,22 @@ async fn history_is_the_same_on_all_three_nodes() {
     }
     wait::until("the oldest revisions are gone everywhere", async || {
         let (a, b, c) = (oldest(&cluster, 1).await, oldest(&cluster, 2).await, oldest(&cluster, 3).await);
-        let kept = cluster.get(1, &format!("/_history?size=1000&from={a}")).await;
+        // The leader may have dropped more since then. That answer, 410, has no items.
+        let (_, kept) = cluster
+            .call(1, "GET", &format!("/_history?size=1000&from={a}"), None)
+            .await
+            .unwrap();
         let kept = kept["items"].as_array().map_or(0, Vec::len);
         a > two && a == b && b == c && (100..=165).contains(&kept)
     })
     .await;
     for n in 1..=3 {
+        let before = oldest(&cluster, n).await;
         let (status, gone) = cluster.call(n, "GET", &format!("{P}?revision={one}"), None).await.unwrap();
         let detail = gone["detail"].as_str().unwrap_or_default();
-        let named = format!("the oldest that can be read is {}", oldest(&cluster, n).await);
-        assert!(status == 410 && detail.contains(&named), "node {n}: {status} {gone}");
+        let is_named = |oldest| detail.ends_with(&format!("the oldest that can be read is {oldest}"));
+        let mut possible = before..=oldest(&cluster, n).await;
+        assert!(status == 410 && possible.any(is_named), "node {n}: {status} {gone}");
     }
     let body = json!({"to": one});
     let (status, gone) = cluster.call(1, "POST", "/_rollback", Some(&body)).await.unwrap();
