@@ -3,9 +3,11 @@ use std::ffi::OsStr;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Arg, Command, ValueEnum, error::ErrorKind};
+use serde_json::{Value, json};
 use ursa_ctl_client::error::{Error, Result};
 
 use crate::jsonpath::{MAX_TEMPLATE, Template};
+use crate::resource::{self, meta};
 use crate::terminal::{safe, warn};
 
 /// Output format.
@@ -23,6 +25,32 @@ pub(crate) enum Format {
     Json,
     #[value(skip)]
     JsonPath(Template),
+}
+
+impl Format {
+    /// Formats resources for programs. A table has only their names here. With `is_single`, JSON has the only resource without a list.
+    /// With `names_meshes`, each name has its mesh.
+    pub(crate) fn render(&self, resources: &[&Value], is_single: bool, names_meshes: bool) -> Result<String> {
+        let as_json = || match resources {
+            &[resource] if is_single => resource.clone(),
+            all => json!({"total": all.len(), "items": all}),
+        };
+        let name = |resource: &&Value| match meta(resource) {
+            one if names_meshes && !one.mesh.is_empty() => format!("{}/{}/{}\n", one.kind.to_lowercase(), one.mesh, one.name),
+            one => format!("{}/{}\n", one.kind.to_lowercase(), one.name),
+        };
+        match self {
+            Self::Table | Self::Wide | Self::Name => Ok(resources.iter().map(name).collect()),
+            Self::Yaml => Ok(resources
+                .iter()
+                .copied()
+                .map(resource::yaml)
+                .collect::<Result<Vec<_>>>()?
+                .join("---\n")),
+            Self::Json => resource::json(&as_json()),
+            Self::JsonPath(template) => template.render(&as_json()),
+        }
+    }
 }
 
 /// Parses a [`Format`], including those that have an argument.

@@ -2,14 +2,16 @@
 //! computes the health with the same rules.
 use serde::Deserialize;
 use serde_json::{Value, json};
+use ursa_api::lists::ItemList;
 use ursa_ctl_client::client::{BlockingClient, typed};
-use ursa_ctl_client::error::Result;
+use ursa_ctl_client::error::{FailureExitCode, Result};
 use ursa_diagnosis::check::{HealthReport, up_to_date::own_version};
 use ursa_diagnosis::health::{self, HealthState, HealthStatus};
 use ursa_diagnosis::services::{self, ReadyProxies, ServiceHealthList};
 use ursa_model::Timestamp;
 use ursa_model::kind::mesh_identity::{MeshIdentityStatus, StatusCondition};
 use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone::Zone, zone_insight::ZoneInsight};
+use ursa_rollout::drain::{DrainPhase, DrainStatus};
 
 use crate::durations::age;
 use crate::kinds::part;
@@ -18,7 +20,7 @@ use crate::table::Cell;
 use crate::terminal::Colour;
 
 /// The parts of a proxy overview, a zone overview or a service that determine its health. For a service, [`judge`] fills in the fields
-/// `health` and `proxies`.
+/// `health` and `proxies`, and for a zone `health` and `drain`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Overview {
@@ -29,6 +31,7 @@ pub(crate) struct Overview {
     zone: Option<Zone>,
     pub zone_insight: Option<ZoneInsight>,
     spec: Option<ServiceSpec>,
+    drain: Option<DrainStatus>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -69,6 +72,22 @@ impl Overview {
                 Timestamp::now(),
             ),
         }
+    }
+
+    /// Formats the percentage of a zone's calls that a drain has moved to other zones. `None` if the zone serves all its calls.
+    pub(crate) fn drained(&self) -> Option<String> {
+        let record = &self.drain.as_ref()?.record;
+        match (record.shift.percent, record.phase) {
+            (percent, DrainPhase::Paused) => Some(format!("{percent} %, paused")),
+            (0, _) => None,
+            (percent, _) => Some(format!("{percent} %")),
+        }
+    }
+
+    /// Returns the cell of the column `DRAINED`.
+    pub(crate) fn drained_cell(&self) -> Cell {
+        self.drained()
+            .map_or_else(Cell::default, |text| Cell::from(text).colour(Colour::Yellow))
     }
 
     pub(crate) fn connection(&self) -> Connection {
@@ -126,8 +145,17 @@ pub(crate) fn reason(health: &HealthStatus) -> String {
     }
 }
 
-/// Adds the control plane's health verdict, which includes call statistics, to each zone or MeshService. Does nothing for other
-/// types, or if the control plane does not report health.
+/// Reads the drains of the zones. Only Ursa's global control plane has them.
+pub(crate) fn drains(client: &mut BlockingClient) -> Result<Vec<DrainStatus>> {
+    match client.read_as::<ItemList<_>>("/zones/_drains") {
+        Ok(list) => Ok(list.items),
+        Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Adds the control plane's health verdict, which includes call statistics, to each zone or MeshService, and its drain to each zone. Does
+/// nothing for other types, or if the control plane does not report health.
 pub(crate) fn judge(client: &mut BlockingClient, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
     let path = match kind {
         "Zone" => "/_health".to_owned(),
@@ -137,6 +165,11 @@ pub(crate) fn judge(client: &mut BlockingClient, kind: &str, mesh: &str, resourc
     let Some(answer) = client.find(&path)? else { return Ok(()) };
     let mut verdicts = std::collections::BTreeMap::new();
     if kind == "Zone" {
+        for drain in drains(client)? {
+            if let Some(zone) = resources.iter_mut().find(|zone| meta(zone).name == drain.zone) {
+                zone["drain"] = json!(drain);
+            }
+        }
         let zones = typed::<HealthReport>(&answer)?.zones.into_iter();
         verdicts.extend(zones.map(|zone| ((String::new(), zone.name), (zone.health, None))));
     } else {

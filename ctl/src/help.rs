@@ -151,6 +151,40 @@ mod tests {
         }
     }
 
+    /// These commands lead a person through steps, run a program, or print one word. None has a result that could be data.
+    #[test]
+    fn only_commands_without_a_result_lack_the_output_flag() {
+        let has_no_result = [
+            "install",
+            "uninstall",
+            "add",
+            "lock",
+            "upgrade clusters",
+            "vm",
+            "migrate",
+            "move",
+            "run",
+            "gui",
+            "login",
+            "context",
+            "auth can-i",
+            "token revoke",
+            "token rotate-key",
+            "completion",
+            "_complete",
+            "help",
+        ];
+        for (path, command) in all_commands().iter().filter(|(_, command)| !command.has_subcommands()) {
+            let is_exempt = has_no_result
+                .iter()
+                .any(|words| format!("{path} ").starts_with(&format!("ursactl {words} ")));
+            assert!(
+                is_exempt || command.get_arguments().any(|flag| flag.get_short() == Some('o')),
+                "{path}"
+            );
+        }
+    }
+
     /// clap checks this only with its debug assertions, which no profile of the workspace has.
     #[test]
     fn flags_are_unique_and_n_is_always_the_namespace() {

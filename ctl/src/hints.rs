@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn hints_explain_a_missing_flag_of_kubectl() {
         for (flag, text) in [("-n", "no namespace"), ("--output=json", "one output format")] {
-            let error = Cli::try_parse_from(["ursactl", "edit", "mt/a", flag]).err().unwrap();
+            let error = Cli::try_parse_from(["ursactl", "login", "east", flag]).err().unwrap();
             assert!(of(&error).is_some_and(|hint| hint.contains(text)), "{error}");
         }
     }

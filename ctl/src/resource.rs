@@ -32,6 +32,12 @@ pub(crate) fn meta(resource: &Value) -> Metadata<'_> {
     Metadata::deserialize(resource).unwrap_or_default()
 }
 
+/// Whether the resources belong to more than one mesh. A resource without a mesh belongs to none.
+pub(crate) fn are_in_several_meshes(resources: &[Value]) -> bool {
+    let mut meshes = resources.iter().map(|one| meta(one).mesh).filter(|mesh| !mesh.is_empty());
+    meshes.next().is_some_and(|first| meshes.any(|mesh| mesh != first))
+}
+
 /// Reads the status of a resource. Returns `None` if it is absent, or has a value that this version does not know.
 pub(crate) fn status<T: DeserializeOwned>(resource: &Value) -> Option<T> {
     typed(resource.get("status")?).ok()

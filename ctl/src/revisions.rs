@@ -1,4 +1,4 @@
-//! Finds the revision that each proxy runs, for `ursactl proxies` and `ursactl describe`.
+//! Finds the revision that each proxy runs, for `ursactl get proxies` and `ursactl describe`.
 use serde_json::{Value, json};
 use ursa_api::{in_effect::PropagationStatus, index::ApiIndex};
 use ursa_ctl_client::client::BlockingClient;

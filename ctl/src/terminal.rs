@@ -2,6 +2,7 @@
 //! the cursor, change colours or hide other text.
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use console::Term;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
@@ -31,7 +32,7 @@ impl Paint {
     }
 
     pub(crate) fn stdout() -> Self {
-        Self::on(io::stdout().is_terminal())
+        Self::on(io::stdout().is_terminal() && !STDOUT_IS_RESERVED.load(Ordering::Relaxed))
     }
 
     pub(crate) fn stderr() -> Self {
@@ -79,9 +80,22 @@ fn escaped(text: &str, stays: impl Fn(char) -> bool) -> String {
     shown
 }
 
+static STDOUT_IS_RESERVED: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`print`] write to standard error from now on, so that standard output has only what [`print_data`] gets.
+pub(crate) fn reserve_stdout() {
+    STDOUT_IS_RESERVED.store(true, Ordering::Relaxed);
+}
+
 /// Prints a result. The caller must have escaped user-provided text.
 pub(crate) fn print(text: &str) -> Result<()> {
-    let mut out = io::stdout().lock();
+    match STDOUT_IS_RESERVED.load(Ordering::Relaxed) {
+        true => write(io::stderr().lock(), text),
+        false => write(io::stdout().lock(), text),
+    }
+}
+
+fn write(mut out: impl Write, text: &str) -> Result<()> {
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Error::new(FailureExitCode::Closed, "the output was closed"),
@@ -91,7 +105,12 @@ pub(crate) fn print(text: &str) -> Result<()> {
 
 /// Prints the progress of a command that changes something. A closed output is ignored, so that the work continues.
 pub(crate) fn print_step(text: &str) -> Result<()> {
-    match print(text) {
+    ignore_closed_output(print(text))
+}
+
+/// Turns the error of a closed output into a success.
+pub(crate) fn ignore_closed_output(printed: Result<()>) -> Result<()> {
+    match printed {
         Err(error) if error.exit() == FailureExitCode::Closed => Ok(()),
         printed => printed,
     }
@@ -100,8 +119,8 @@ pub(crate) fn print_step(text: &str) -> Result<()> {
 /// Prints data, such as YAML. It is escaped only on a terminal.
 pub(crate) fn print_data(text: &str) -> Result<()> {
     match io::stdout().is_terminal() {
-        true => print(&safe(text)),
-        false => print(text),
+        true => write(io::stdout().lock(), &safe(text)),
+        false => write(io::stdout().lock(), text),
     }
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn row<'a>(kind: &'a Kind, resource: &'a Value, head: &'a [&'static s
 pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     let own: &[&'static str] = match kind.name.as_str() {
         "Dataplane" => &["STATUS", "ZONE", "WORKLOAD", "ADDRESS", "PORTS", "REVISION", "AGE", "WHY"],
-        "Zone" => &["STATUS", "VERSION", "CONNECTED", "AGE", "WHY"],
+        "Zone" => &["STATUS", "VERSION", "CONNECTED", "AGE", "DRAINED", "WHY"],
         "MeshService" => &["STATUS", "ZONE", "PORTS", "PROXIES", "AGE", "WHY"],
         "MeshMultiZoneService" => &["ZONE", "PORTS", "PROXIES", "AGE"],
         "MeshInsight" => &["PROXIES", "AGE"],
@@ -105,6 +105,7 @@ fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
     Some(match column {
         "STATUS" => health::cell(overview.health().state),
         "WHY" => health::reason(&overview.health()).into(),
+        "DRAINED" => overview.drained_cell(),
         "VERSION" => overview.open_connection().version.into(),
         "CONNECTED" => age(&overview.connection().open_since.unwrap_or_default()).into(),
         "PROXIES" => overview

@@ -247,9 +247,9 @@ fn for_proxies(client: &mut BlockingClient, revision: &str, scope: &str, deadlin
             return Err(Error::new(FailureExitCode::Late, message));
         }
         Assessment::Good { .. } | Assessment::Unknown { .. } => return Ok(true),
-        Assessment::Bad { .. } if answer.is_pending() => "delivery continues in the background, and `ursactl proxies` shows it",
+        Assessment::Bad { .. } if answer.is_pending() => "delivery continues in the background, and `ursactl get proxies` shows it",
         Assessment::Bad { .. } => {
-            "correct or undo the change that they refuse; `ursactl proxies` shows the last revision that they ran, and `ursactl history` what followed"
+            "correct or undo the change that they refuse; `ursactl get proxies` shows the last revision that they ran, and `ursactl history` what followed"
         }
     };
     Err(Error::new(

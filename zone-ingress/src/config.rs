@@ -86,7 +86,7 @@ impl Config {
         });
         if let Some(relay) = &self.relay {
             problems.check(relay.parse::<ZoneName>().is_ok(), || {
-                format!("--relay {relay:?} is not the name of a zone; `ursactl zones` lists them")
+                format!("--relay {relay:?} is not the name of a zone; `ursactl zone list` lists them")
             });
             problems.check(self.advertised_address.is_none() && self.advertised_port.is_none(), || {
                 "--relay excludes --advertised-address and --advertised-port: other zones use the relay's address".to_owned()

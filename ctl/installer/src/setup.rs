@@ -88,7 +88,7 @@ fn relay(text: &str) -> std::result::Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     match text.len() <= 63 && text.bytes().all(is_allowed) {
         true => Ok(text.to_owned()),
-        false => Err("give the name of a zone; `ursactl zones` lists them".to_owned()),
+        false => Err("give the name of a zone; `ursactl zone list` lists them".to_owned()),
     }
 }
 

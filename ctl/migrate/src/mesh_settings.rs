@@ -179,7 +179,7 @@ fn identity(conversion: &mut Conversion<'_>, old: &KumaResource, mut rest: Value
             Some(builtin.map(|name| json!({"secret": name})))
         }
         "builtin" => {
-            conversion.changed(old, "The input lacks Kuma's CA, so Ursa makes its own, and sidecars of Kuma and Ursa cannot call each other. To move without downtime, convert the output of `ursactl move export`.");
+            conversion.changed(old, "The input lacks Kuma's CA, so Ursa makes its own, and sidecars of Kuma and Ursa cannot call each other. To move without downtime, convert the output of `ursactl migrate export`.");
             None
         }
         other => {

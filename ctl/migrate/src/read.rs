@@ -178,7 +178,7 @@ fn check_pages(export: &[Document], out: &mut ConversionOutput) {
         out.note(
             GENERAL,
             ConversionStatus::Unsafe,
-            format!("The export has exactly {PAGE} of {kind} in mesh {mesh}, where `kumactl export` stops: use `ursactl move export`."),
+            format!("The export has exactly {PAGE} of {kind} in mesh {mesh}, where `kumactl export` stops: use `ursactl migrate export`."),
         );
     }
 }
@@ -273,7 +273,7 @@ fn items(value: Value) -> Result<Vec<(Value, bool)>> {
     }
     match text(&value["next"]) {
         "" => Ok(listed.iter().map(|item| (item.clone(), false)).collect()),
-        _ => Err("it has `next`, so it is only one page of a list; use `ursactl move export`".into()),
+        _ => Err("it has `next`, so it is only one page of a list; use `ursactl migrate export`".into()),
     }
 }
 

@@ -49,6 +49,8 @@ enum Action {
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// Remove the acknowledgement of an alarm
@@ -56,6 +58,8 @@ enum Action {
     Unack {
         /// The alarm's id
         id: String,
+        #[command(flatten)]
+        output: OutputArgs,
         #[command(flatten)]
         access: ConnectionArgs,
     },
@@ -79,6 +83,8 @@ enum Action {
         #[arg(long, value_name = "TEXT")]
         comment: Option<String>,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// End a silence early
@@ -86,10 +92,14 @@ enum Action {
         /// The silence's id
         id: String,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// Send a test notification to each receiver
     Test {
+        #[command(flatten)]
+        output: OutputArgs,
         #[command(flatten)]
         access: ConnectionArgs,
     },
@@ -99,7 +109,7 @@ impl AlarmsArgs {
     /// Returns the flags that select the control plane. `early_mesh` is a `--mesh` before the subcommand.
     pub fn access(&mut self, early_mesh: Option<String>) -> &mut ConnectionArgs {
         match &mut self.action {
-            Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access }) => access,
+            Some(Action::Ack { access, .. } | Action::Unack { access, .. } | Action::Test { access, .. }) => access,
             Some(Action::Unsilence { access, .. }) => access,
             Some(Action::Silence { access, mesh, .. }) => {
                 *mesh = mesh.take().or(early_mesh);
@@ -116,10 +126,10 @@ impl AlarmsArgs {
     }
 
     pub fn run(&self) -> Result<()> {
-        let answer = match &self.action {
+        let (answer, output) = match &self.action {
             Some(Action::Accept(accept)) => return accept.run(),
             None => return list(&self.access, self.all, self.output),
-            Some(Action::Test { access }) => return test(access),
+            Some(Action::Test { output, access }) => return test(access, *output),
             Some(Action::Silence {
                 name,
                 time,
@@ -127,27 +137,41 @@ impl AlarmsArgs {
                 namespace,
                 mesh,
                 comment,
+                output,
                 access,
             }) => {
                 let name = namespace.qualify_optional(name.as_deref())?;
                 let request = json!({"name": name, "zone": zone, "mesh": mesh, "seconds": time.as_secs(), "comment": comment});
-                return print(&describe(&typed(&post(access, "_silences", Some(&request))?)?));
+                let silence = post(access, "_silences", Some(&request))?;
+                return match output.is_data() {
+                    true => output.print(&silence),
+                    false => print(&describe(&typed(&silence)?)),
+                };
             }
-            Some(Action::Unsilence { id, access }) => {
+            Some(Action::Unsilence { id, output, access }) => {
                 let ended: AlarmSilence = typed(&send(access, Method::DELETE, &format!("_silences/{}", part(id)), None)?)?;
                 note(&line(&format!("The silence of {ended} has ended.")));
-                return Ok(());
+                return output.print_result(&json!(ended));
             }
-            Some(Action::Ack { id, comment, access }) => {
-                post(access, &format!("{}/_acknowledge", part(id)), Some(&json!({"comment": comment})))?
+            Some(Action::Ack {
+                id,
+                comment,
+                output,
+                access,
+            }) => {
+                let request = json!({"comment": comment});
+                (post(access, &format!("{}/_acknowledge", part(id)), Some(&request))?, output)
             }
-            Some(Action::Unack { id, access }) => {
+            Some(Action::Unack { id, output, access }) => {
                 let answer = post(access, &format!("{}/_unacknowledge", part(id)), None)?;
                 note("The alarm is no longer acknowledged.");
-                answer
+                (answer, output)
             }
         };
-        print(&render(&typed(&answer)?, width(), Paint::stdout()))
+        match output.is_data() {
+            true => output.print(&answer),
+            false => print(&render(&typed(&answer)?, width(), Paint::stdout())),
+        }
     }
 }
 
@@ -217,8 +241,11 @@ fn send(access: &ConnectionArgs, method: Method, path: &str, body: Option<&Value
     }
 }
 
-fn test(access: &ConnectionArgs) -> Result<()> {
-    let NotificationTest { receivers } = typed(&post(access, "_test", None)?)?;
+fn test(access: &ConnectionArgs, output: OutputArgs) -> Result<()> {
+    let answer = post(access, "_test", None)?;
+    output.reserve_stdout();
+    output.print_result(&answer)?;
+    let NotificationTest { receivers } = typed(&answer)?;
     if receivers.is_empty() {
         return Err(Error::failed(NO_RECEIVER));
     }

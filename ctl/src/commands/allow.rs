@@ -80,6 +80,7 @@ impl AllowArgs {
 
     pub fn run(&self) -> Result<()> {
         let [caller, service] = [&self.caller, &self.service].map(|name| self.flags.namespace.qualify(name));
+        self.flags.output.reserve_stdout();
         let flags = self.flags.clone();
         Self { caller, service, flags }.write()
     }
@@ -113,7 +114,7 @@ impl AllowArgs {
             ));
         }
         if flags.dry_run {
-            return pair::print_policies(&found.items);
+            return pair::print_policies(&found.items, &flags.output);
         }
         let change = PairChange {
             mesh: &mesh,
@@ -121,6 +122,7 @@ impl AllowArgs {
             lifted: &found.denial,
         };
         let written = change.write(&mut client, &format!("allows the calls of {caller} to {service}"))?;
+        flags.output.print(change.put)?;
         if found.widens {
             note(&format!(
                 "{caller} has its earlier permissions again, which allow only some calls to {service}. To allow all, repeat the command."

@@ -14,6 +14,7 @@ use crate::access::MeshArgs;
 use crate::difference;
 use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, Target, part};
+use crate::output::{OutputArgs, WriteOutputArgs};
 use crate::plan;
 use crate::resource::written;
 use crate::sets::{Pruned, Set, dependents};
@@ -49,6 +50,8 @@ pub struct ApplyArgs {
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
+    output: WriteOutputArgs,
+    #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
     set: Set,
@@ -71,6 +74,8 @@ pub struct DiffArgs {
     /// With --from: only this type, or this resource
     #[arg(value_name = "TYPE [NAME]", requires = "from")]
     words: Vec<String>,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     set: Set,
     #[command(flatten)]
@@ -227,6 +232,7 @@ impl ApplyArgs {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
         let is_dry = shows_plan || self.dry_run.is_on();
+        self.output.reserve_stdout();
         if is_dry {
             self.waves.preview(&mut client)?;
         }
@@ -253,13 +259,14 @@ impl ApplyArgs {
         if let Some(first) = changes.first_mesh().filter(|_| !is_dry && self.waves.rollout.is_some()) {
             let mut request = changes.request();
             request["plan"] = json!(self.plan);
-            return self.waves.start(&mut client, if first.is_empty() { &mesh } else { first }, request);
+            let mesh = if first.is_empty() { &mesh } else { first };
+            return self.waves.start(&mut client, mesh, request, &self.output);
         }
         let dependents = dependents(&mut client, &pruned, self.waves.force)?;
         let together = if is_dry { None } else { self.together(&mut client, &changes)? };
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
-        let all = steps.len();
+        let (all, mut applied) = (steps.len(), Vec::new());
         for step in &steps {
             // The control plane has warned already if the document was in a dry run's preview.
             if let Some(stored) = step
@@ -284,6 +291,7 @@ impl ApplyArgs {
                 Ok((what, difference)) => {
                     let difference = if self.quiet { String::new() } else { difference };
                     print_step(&format!("{} {what}\n{difference}", step.title()))?;
+                    applied.push(step);
                 }
                 // Stop here, because the remaining resources would fail with the same error.
                 Err(error)
@@ -305,7 +313,10 @@ impl ApplyArgs {
             print_step(&format!("{title} {deleted} with its owner\n"))?;
         }
         if shows_plan && changes.first_mesh().is_some() {
-            show_plan(&mut client, &changes.body(), self.waves.force)?;
+            show_plan(&mut client, &changes.body(), self.waves.force, &self.output)?;
+        } else if self.output.is_data() && !shows_plan {
+            let results = applied.iter().map(|step| step.result(&mut client, is_dry));
+            self.output.print(&results.collect::<Result<Vec<_>>>()?)?;
         }
         if !is_dry && (last.revision > 0 || failed.is_empty()) {
             let writes = if is_written { 1 } else { new.len() };
@@ -385,11 +396,13 @@ pub(super) fn if_planned(hash: &str, force: bool) -> String {
 }
 
 /// Prints the plan of a changeset, and its hash.
-pub(super) fn show_plan(client: &mut BlockingClient, changeset: &Value, force: bool) -> Result<()> {
+pub(super) fn show_plan(client: &mut BlockingClient, changeset: &Value, force: bool, output: &WriteOutputArgs) -> Result<()> {
+    let output = output.of_plan()?;
     let path = format!("/changesets?plan=true{}", and_force(force));
     let answer = client.call(Method::POST, &path, Some(changeset))?.body;
     let plan = typed::<ChangesetResult>(&answer)?.plan;
     let plan = plan.ok_or_else(|| Error::failed("the control plane has returned no plan: it is of an earlier version"))?;
+    output.print_result(&answer)?;
     let hash = safe(&plan.hash);
     print(&format!("{}\nPlan: {hash}\n", plan::lines(&plan.survey, Paint::stdout())))?;
     note(&format!(
@@ -406,6 +419,19 @@ impl Step {
             (_, true) => "unchanged",
             (_, false) => "would be changed",
         }
+    }
+
+    /// Returns the resource as it is stored now, or as a dry run would store it.
+    fn result(&self, client: &mut BlockingClient, is_dry: bool) -> Result<Value> {
+        let Document {
+            kind, mesh, name, value, ..
+        } = &self.document;
+        let stored = match self.needs_write() {
+            true if is_dry => self.after.clone(),
+            true => client.find(&kind.item(mesh, name))?,
+            false => self.before.clone(),
+        };
+        Ok(stored.unwrap_or_else(|| value.clone()))
     }
 
     /// The diff to print. Empty for a new resource, because it would only repeat the file.
@@ -469,17 +495,11 @@ impl DiffArgs {
 
     fn compare(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let paint = Paint::stdout();
-        let mut out = String::new();
+        let (mut changes, mut with_owners) = (Vec::new(), Vec::new());
         if let Some(from) = &self.from {
             for change in self.changes(&mut client, &mesh, from)? {
-                let title = change.named.resource.to_string();
                 let [before, after] = [change.before, change.after].map(|side| side.map(|value| written(&value, None)));
-                out += &format!(
-                    "{}\n{}",
-                    paint.paint(Colour::Bold, &safe(&title)),
-                    difference::lines(before.as_ref(), after.as_ref(), paint)?
-                );
+                changes.push((safe(&change.named.resource.to_string()), before, after));
             }
         } else {
             // Use force, so that an active rollout does not block the preview.
@@ -498,22 +518,29 @@ impl DiffArgs {
                     _ => format!("the files are compared as written, and are not validated: {refusal}"),
                 });
             }
-            for step in all.iter().filter(|step| !step.is_same()) {
-                out += &format!("{}\n{}", paint.paint(Colour::Bold, &step.title()), step.difference(paint)?);
+            let changed = all.iter().filter(|step| !step.is_same());
+            changes.extend(changed.map(|step| (step.title(), step.present(), Some(step.wanted()))));
+            changes.extend(pruned.iter().map(|one| (one.title(), Some(written(&one.stored, None)), None)));
+            with_owners.extend(unless_dry(dependents(&mut client, &pruned, true), true)?);
+        }
+        let paint = Paint::stdout();
+        if self.output.is_data() {
+            let items = changes.iter().map(|(_, before, after)| json!({"before": before, "after": after}));
+            self.output
+                .print(&json!({"items": Value::from_iter(items), "deletedWithOwners": with_owners}))?;
+        } else {
+            for (title, before, after) in &changes {
+                let lines = difference::lines(before.as_ref(), after.as_ref(), paint)?;
+                print(&format!("{}\n{lines}", paint.paint(Colour::Bold, title)))?;
             }
-            for one in &pruned {
-                let lines = difference::lines(Some(&written(&one.stored, None)), None, paint)?;
-                out += &format!("{}\n{lines}", paint.paint(Colour::Bold, &one.title()));
-            }
-            for title in unless_dry(dependents(&mut client, &pruned, true), true)? {
-                out += &format!("{} would be deleted with its owner\n", paint.paint(Colour::Bold, &title));
+            for title in &with_owners {
+                print(&format!("{} would be deleted with its owner\n", paint.paint(Colour::Bold, title)))?;
             }
         }
-        if out.is_empty() {
+        if changes.is_empty() {
             note("There is no difference.");
             return Ok(());
         }
-        print(&out)?;
         Err(Error::new(FailureExitCode::Differs, "there are differences"))
     }
 

@@ -57,6 +57,8 @@ pub struct CaRotateArgs {
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     place: MeshArgs,
 }
 
@@ -64,6 +66,8 @@ pub struct CaRotateArgs {
 pub struct CaAbortArgs {
     /// The MeshIdentity
     identity: String,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     place: MeshArgs,
 }
@@ -102,10 +106,13 @@ impl CaCommand {
         match self {
             Self::Status(status) => status.run(),
             Self::Rotate(rotate) => rotate.run(),
-            Self::Abort(CaAbortArgs { identity, place }) => {
+            Self::Abort(CaAbortArgs { identity, output, place }) => {
                 let (mut client, mesh) = place.open()?;
                 let answer = client.call(Method::DELETE, &rotation_path(&mesh, identity), None)?;
-                print(&step(identity, &typed(&answer.body)?))
+                match output.is_data() {
+                    true => output.print(&answer.body),
+                    false => print(&step(identity, &typed(&answer.body)?)),
+                }
             }
         }
     }
@@ -166,6 +173,8 @@ impl CaRotateArgs {
         let without: Vec<String> = self.without.iter().map(|zone| zone.trim().to_ascii_lowercase()).collect();
         let body = json!({"without": without, "ignoreOfflineProxies": self.ignore_offline_proxies, "dryRun": self.dry_run});
         let answer = client.call(Method::POST, &rotation_path(&mesh, &self.identity), Some(&body))?.body;
+        self.output.reserve_stdout();
+        self.output.print_result(&answer)?;
         if self.dry_run {
             let RotationBlockers {
                 dry_run, waits_for: waits, ..

@@ -39,6 +39,8 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
         valid_for: Duration,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// Make a new node a voting member, once it has caught up
@@ -48,6 +50,8 @@ pub enum ClusterCommand {
         /// Remove this node in the same step; use it to replace a dead node
         #[arg(long, value_name = "N")]
         instead_of: Option<u64>,
+        #[command(flatten)]
+        output: OutputArgs,
         #[command(flatten)]
         access: ConnectionArgs,
     },
@@ -59,6 +63,8 @@ pub enum ClusterCommand {
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// Change the address of a node
@@ -69,6 +75,8 @@ pub enum ClusterCommand {
         #[arg(long = "member-address", value_name = "HOST:PORT")]
         at: String,
         #[command(flatten)]
+        output: OutputArgs,
+        #[command(flatten)]
         access: ConnectionArgs,
     },
     /// Transfer leadership to another node
@@ -76,6 +84,8 @@ pub enum ClusterCommand {
         /// The new leader [default: the most up-to-date node]
         #[arg(long, value_name = "N")]
         to: Option<u64>,
+        #[command(flatten)]
+        output: OutputArgs,
         #[command(flatten)]
         access: ConnectionArgs,
     },
@@ -94,22 +104,32 @@ impl ClusterCommand {
     }
 
     pub fn run(&self) -> Result<()> {
+        let (Self::Status { output, .. }
+        | Self::Add { output, .. }
+        | Self::Promote { output, .. }
+        | Self::Remove { output, .. }
+        | Self::Move { output, .. }
+        | Self::Transfer { output, .. }) = self;
         let (access, change) = match self {
-            Self::Status { output, access } => {
+            Self::Status { access, .. } => {
                 let cluster = access.open()?.get("/cluster")?;
                 return match output.is_data() {
                     true => output.print(&cluster),
                     false => print(&status(&typed(&cluster)?)),
                 };
             }
-            Self::Add { id, at, valid_for, access } => {
+            Self::Add {
+                id, at, valid_for, access, ..
+            } => {
                 let valid_for = format!("{}s", valid_for.as_secs());
                 (access, AdminChangeRequest::AddNode(*id, at.clone(), valid_for))
             }
-            Self::Promote { id, instead_of, access } => (access, AdminChangeRequest::PromoteNode(*id, *instead_of)),
+            Self::Promote {
+                id, instead_of, access, ..
+            } => (access, AdminChangeRequest::PromoteNode(*id, *instead_of)),
             Self::Remove { id, access, .. } => (access, AdminChangeRequest::RemoveNode(*id)),
-            Self::Move { id, at, access } => (access, AdminChangeRequest::MoveNode(*id, at.clone())),
-            Self::Transfer { to, access } => (access, AdminChangeRequest::TransferLead(*to)),
+            Self::Move { id, at, access, .. } => (access, AdminChangeRequest::MoveNode(*id, at.clone())),
+            Self::Transfer { to, access, .. } => (access, AdminChangeRequest::TransferLead(*to)),
         };
         let mut client = access.open()?;
         if let Self::Remove { id, yes: false, .. } = self
@@ -118,7 +138,9 @@ impl ClusterCommand {
             return Ok(());
         }
         let answer = client.change(&change)?;
-        if let Some(token) = &typed::<MemberChangeResponse>(&answer)?.token {
+        if output.is_data() {
+            output.print(&answer)?;
+        } else if let Some(token) = &typed::<MemberChangeResponse>(&answer)?.token {
             print(&format!("{}\n", line(token)))?;
         }
         note(&change.told(&answer));

@@ -15,6 +15,7 @@ use super::token::zone_tokens;
 use crate::access::MeshArgs;
 use crate::documents::Files;
 use crate::kinds::{Kinds, Target};
+use crate::output::WriteOutputArgs;
 use crate::terminal::{ask, note, print_step, safe, warn};
 use crate::wait::{Scope, Wait};
 
@@ -43,6 +44,8 @@ pub struct DeleteArgs {
     #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with_all = ["rollout", "ignore_not_found", "dry_run"])]
     plan: Option<String>,
     #[command(flatten)]
+    output: WriteOutputArgs,
+    #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
     waves: InWaves,
@@ -53,6 +56,7 @@ pub struct DeleteArgs {
 impl DeleteArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
+        self.output.reserve_stdout();
         let kinds = Kinds::read(&mut client)?;
         let targets = if self.words.is_empty() {
             // Delete the resources in the reverse of the order in which `apply` creates them, so that a resource is deleted before those it
@@ -76,7 +80,7 @@ impl DeleteArgs {
         }
         let changeset = changeset(&targets);
         if self.plan.as_deref() == Some("") {
-            return show_plan(&mut client, &changeset, self.waves.force);
+            return show_plan(&mut client, &changeset, self.waves.force, &self.output);
         }
         if self.waves.rollout.is_some() {
             let mesh = targets
@@ -84,7 +88,7 @@ impl DeleteArgs {
                 .map(|target| &target.mesh)
                 .find(|mesh| !mesh.is_empty())
                 .unwrap_or(&mesh);
-            return self.waves.start(&mut client, mesh, changeset);
+            return self.waves.start(&mut client, mesh, changeset, &self.output);
         }
         if !self.may_go_on(&mut client, &targets)? {
             note("Nothing was deleted.");
@@ -96,26 +100,30 @@ impl DeleteArgs {
             for target in &targets {
                 report_deleted(&mut client, target)?;
             }
+            self.output.print(&Vec::from_iter(targets.iter().map(reference)))?;
             return self.wait.after_writes(&mut client, 1, &answer);
         }
-        let (mut last, mut writes) = (ApiResponse::default(), 0);
+        let (mut last, mut deleted) = (ApiResponse::default(), Vec::new());
         for target @ Target { kind, mesh, name } in &targets {
             let name = name.as_deref().unwrap_or_default();
             let title = safe(&kind.title(mesh, name));
             match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
                 Ok(answer) => {
                     warnings(&answer.body);
-                    (last, writes) = (answer, writes + 1);
+                    last = answer;
+                    deleted.push(reference(target));
                     report_deleted(&mut client, target)?;
                 }
                 Err(error) if error.exit() == FailureExitCode::NotFound => self.report_missing(&title)?,
                 Err(error) => return Err(error.about(title)),
             }
         }
+        self.output.print(&deleted)?;
         let keys = targets
             .iter()
             .map(|one| [one.kind.name.as_str(), &one.mesh, one.name.as_deref().unwrap_or_default()]);
-        self.wait.after_writes_in(&mut client, writes, &last, &Scope::resources(keys))
+        self.wait
+            .after_writes_in(&mut client, deleted.len(), &last, &Scope::resources(keys))
     }
 
     fn report_missing(&self, title: &str) -> Result<()> {
@@ -146,6 +154,8 @@ impl DeleteArgs {
                 titles => deleted.extend(titles?),
             }
         }
+        let found = targets.iter().filter(|target| deleted.contains(&title(target)));
+        self.output.print(&Vec::from_iter(found.map(reference)))?;
         for title in targets.iter().map(title) {
             match deleted.remove(&title) {
                 true => print_step(&format!("{title} would be deleted\n"))?,
@@ -216,8 +226,11 @@ fn report_deleted(client: &mut BlockingClient, target: &Target) -> Result<()> {
     Ok(())
 }
 
+fn reference(target: &Target) -> Value {
+    json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name})
+}
+
 fn changeset(targets: &[Target]) -> Value {
-    let reference = |target: &Target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name});
     json!({"delete": Value::from_iter(targets.iter().map(reference))})
 }
 

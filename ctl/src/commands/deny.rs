@@ -38,6 +38,7 @@ pub struct DenyArgs {
 
 impl DenyArgs {
     pub fn run(&self) -> Result<()> {
+        self.flags.output.reserve_stdout();
         let qualify = |name: &str| self.flags.namespace.qualify(name);
         let (caller, service) = (qualify(&self.caller), self.service.as_deref().map(qualify));
         Self {
@@ -76,7 +77,7 @@ impl DenyArgs {
         }
         crate::plan::warn_of_closes(client, &serde_json::json!(found.items));
         if flags.dry_run {
-            return pair::print_policies(&found.items);
+            return pair::print_policies(&found.items, &flags.output);
         }
         let change = PairChange {
             mesh,
@@ -85,6 +86,7 @@ impl DenyArgs {
         };
         let service = self.service.as_deref().unwrap_or("all services");
         let written = change.write(client, &format!("denies the calls of {caller} to {service}"))?;
+        flags.output.print(change.put)?;
         if !is_earlier_release {
             let mesh = flags.place.mesh.as_ref().map(|mesh| format!(" --mesh {mesh}")).unwrap_or_default();
             note(&line(&format!(
@@ -116,6 +118,7 @@ impl DenyArgs {
         };
         if self.flags.dry_run {
             client.call(Method::POST, "/changesets?dryRun=true", Some(&change.body()))?;
+            self.flags.output.print(&change.deleted())?;
             let mut lines = found
                 .denial
                 .iter()
@@ -123,6 +126,7 @@ impl DenyArgs {
             return lines.try_for_each(|line| print_step(&(line + "\n")));
         }
         let written = change.write(client, "")?;
+        self.flags.output.print(&change.deleted())?;
         change.wait(client, &written, &self.flags, Until::Proxies)
     }
 }

@@ -43,7 +43,7 @@ impl DescribeArgs {
         let targets = Kinds::read(&mut client)?.targets(&args.words, &mesh)?;
         let options = ListOptions::new(args.output.format(), &args.namespace);
         if args.output.is_data() {
-            return show(&mut client, targets, &options, None);
+            return show(&mut client, targets, &options.with_health(), None);
         }
         for (number, target) in targets.into_iter().enumerate() {
             let target = target.locate(&mut client, args.namespace.get())?;
@@ -124,6 +124,7 @@ fn describe(client: &mut BlockingClient, target: &Target, name: &str) -> Result<
         health::judge(client, &kind.name, mesh, &mut judged)?;
         let overview = Overview::of(&judged[0]);
         state(&mut page, &overview.health(), &events);
+        page.field("Drained", &overview.drained().unwrap_or_default());
         connected(&mut page, &overview);
         if kind.name == "Dataplane" {
             revisions::add(client, &mut judged);

@@ -59,6 +59,8 @@ pub struct DrainStepArgs {
     #[arg(long)]
     detach: bool,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
@@ -83,7 +85,7 @@ fn about(zone: &str) -> impl Fn(Error) -> Error {
     move |error| match error.exit() {
         FailureExitCode::NotFound => Error::new(
             FailureExitCode::NotFound,
-            format!("there is no zone {zone} to drain: `ursactl zones` lists them. Drains need a global control plane of this version"),
+            format!("there is no zone {zone} to drain: `ursactl zone list` lists them. Drains need a global control plane of this version"),
         ),
         _ => error,
     }
@@ -92,6 +94,7 @@ fn about(zone: &str) -> impl Fn(Error) -> Error {
 impl DrainArgs {
     pub fn run(&self) -> Result<()> {
         let (steps, mut client) = (&self.steps, self.steps.access.open()?);
+        steps.output.reserve_stdout();
         let mut request = steps.request();
         (request["for"], request["dryRun"]) = (json!(self.drill.map(GoDuration)), json!(true));
         let plan = steps.post(&mut client, "_drain", &request)?.plan;
@@ -102,7 +105,7 @@ impl DrainArgs {
             plan.obstacles.iter().for_each(|obstacle| warn(obstacle));
         }
         if self.dry_run {
-            return Ok(());
+            return steps.output.print_result(&json!(plan));
         }
         request["dryRun"] = json!(false);
         steps.start(&mut client, "_drain", &request)
@@ -111,6 +114,7 @@ impl DrainArgs {
 
 impl DrainStepArgs {
     pub fn undrain(&self) -> Result<()> {
+        self.output.reserve_stdout();
         self.start(&mut self.access.open()?, "_undrain", &self.request())
     }
 
@@ -133,8 +137,9 @@ impl DrainStepArgs {
             note(&format!(
                 "The control plane continues if you stop this command. `ursactl zone drain-status {zone}` shows it."
             ));
-            return follow(client, answer.status);
+            return follow(client, answer.status, self.output);
         }
+        self.output.print_result(&json!(answer.status))?;
         print(&line(&answer.status))?;
         if answer.status.running {
             note(&format!("Watch it with `ursactl zone drain-status {zone} --follow`."));
@@ -154,7 +159,7 @@ impl DrainStatusArgs {
             return self.output.print(&json!(status));
         }
         if self.follow {
-            return follow(&mut client, status);
+            return follow(&mut client, status, self.output);
         }
         print(&line(&status))?;
         print_report(&status)?;
@@ -170,7 +175,7 @@ fn line(status: &DrainStatus) -> String {
 }
 
 /// Prints each step until the drain ends or pauses, and then the report.
-fn follow(client: &mut BlockingClient, mut status: DrainStatus) -> Result<()> {
+fn follow(client: &mut BlockingClient, mut status: DrainStatus, output: OutputArgs) -> Result<()> {
     print(&line(&status))?;
     let (goal, is_drill, mut unreachable) = (status.record.goal, status.record.drill.is_some(), 0);
     while status.running {
@@ -188,6 +193,7 @@ fn follow(client: &mut BlockingClient, mut status: DrainStatus) -> Result<()> {
         (status, unreachable) = (next, 0);
     }
     print_report(&status)?;
+    output.print_result(&json!(status))?;
     let record = &status.record;
     let is_same = record.drill.is_some() == is_drill && (is_drill || record.goal == goal);
     match record.phase {

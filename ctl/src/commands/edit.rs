@@ -13,6 +13,7 @@ use super::apply::warnings;
 use crate::access::MeshArgs;
 use crate::difference;
 use crate::kinds::Kinds;
+use crate::output::WriteOutputArgs;
 use crate::resource::{written, yaml};
 use crate::terminal::{Paint, note, print_step, safe};
 use crate::wait::Wait;
@@ -26,6 +27,8 @@ pub struct EditArgs {
     #[arg(value_name = "TYPE NAME", required = true)]
     words: Vec<String>,
     #[command(flatten)]
+    output: WriteOutputArgs,
+    #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
     pub place: MeshArgs,
@@ -34,6 +37,7 @@ pub struct EditArgs {
 impl EditArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
+        self.output.reserve_stdout();
         let (target, name) = Kinds::read(&mut client)?.one(&self.words, &mesh)?;
         let path = target.kind.item(&target.mesh, &name);
         let title = target.kind.title(&target.mesh, &name);
@@ -57,7 +61,7 @@ impl EditArgs {
                 return match problem.as_str() {
                     "" => {
                         note("Nothing was changed.");
-                        Ok(())
+                        self.output.print(&[read.body])
                     }
                     problem => Err(Error::failed(format!("{title} was not changed: {problem}"))),
                 };
@@ -82,6 +86,7 @@ impl EditArgs {
                         safe(&title),
                         difference::lines(Some(&before), Some(&after), Paint::stdout())?
                     ))?;
+                    self.output.print(&[after])?;
                     return self.wait.after(&mut client, &answer);
                 }
                 Err(error) if error.exit() == FailureExitCode::Failed => {

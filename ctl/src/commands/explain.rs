@@ -11,6 +11,7 @@ use ursa_model::read::{nearest, unknown_field};
 use ursa_model::schema::{CHOICES, DURATION};
 
 use crate::kinds::Kinds;
+use crate::output::OutputArgs;
 use crate::terminal::{print, width};
 use crate::text::{cut, wrap};
 
@@ -27,12 +28,18 @@ pub struct ExplainArgs {
     /// Show the names and types of the fields at all levels, without their descriptions
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true", hide_possible_values = true)]
     recursive: Option<bool>,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 impl ExplainArgs {
     pub fn run(&self) -> Result<()> {
+        let field = Field::find(&self.path)?;
+        if self.output.is_data() {
+            return self.output.print(&field.schema);
+        }
         let width = width().unwrap_or(MAX_WIDTH).min(MAX_WIDTH);
-        print(&Field::find(&self.path)?.page(self.recursive == Some(true), width))
+        print(&field.page(self.recursive == Some(true), width))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::health;
 use crate::kinds::{Kind, Kinds, Target, part};
 use crate::namespace::NamespaceArg;
 use crate::output::OutputArgs;
-use crate::resource::{self, NAMESPACE, meta};
+use crate::resource::{NAMESPACE, are_in_several_meshes};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, note, print, print_data, warn, width};
 use crate::views;
@@ -44,6 +44,9 @@ pub(crate) struct ListOptions {
     /// Whether policies of all types share one table.
     #[arg(skip)]
     merges_policies: bool,
+    /// Whether data has the health of proxies, zones and services, as tables do.
+    #[arg(skip)]
+    has_health: bool,
 }
 
 impl ListOptions {
@@ -54,6 +57,11 @@ impl ListOptions {
             namespace: namespace.clone(),
             ..Self::default()
         }
+    }
+
+    /// Adds the health of proxies, zones and services to JSON and YAML. `apply` does not accept that form.
+    pub(super) fn with_health(self) -> Self {
+        Self { has_health: true, ..self }
     }
 }
 
@@ -240,6 +248,7 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
     }
     query.extend(revision.map(|revision| format!("revision={}", part(revision))));
     let is_table = matches!(shown.output, Format::Table | Format::Wide);
+    let has_health = (is_table || shown.has_health) && revision.is_none();
     let single = matches!(targets.as_slice(), [Target { name: Some(_), .. }]);
     let mut groups: Vec<(Target, Vec<Value>)> = Vec::new();
     for mut target in targets {
@@ -250,7 +259,7 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
         }
         let query = Vec::from_iter(query.iter().cloned().chain(namespace_filter(&target, shown))).join("&");
         let query = if query.is_empty() { query } else { format!("?{query}") };
-        let overview = if is_table && revision.is_none() && target.kind.has_overview() {
+        let overview = if has_health && target.kind.has_overview() {
             "/_overview"
         } else {
             ""
@@ -271,13 +280,13 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
         };
         let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
         match target.kind.name.as_str() {
-            _ if !is_table || revision.is_some() => {}
+            _ if !has_health => {}
             // Also list the proxies that have recently disappeared, unless there is a label selector. Their labels are no longer known, so
             // a selector cannot match them.
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             kind => health::judge(client, kind, mesh, &mut found)?,
         }
-        if is_table && revision.is_none() && target.kind.name == "Dataplane" {
+        if has_health && target.kind.name == "Dataplane" {
             crate::revisions::add(client, &mut found);
         }
         // Resources of the same type share one table.
@@ -289,24 +298,13 @@ pub(crate) fn show(client: &mut BlockingClient, targets: Vec<Target>, shown: &Li
             None => groups.push((target, found)),
         }
     }
-    let as_json = || match Vec::from_iter(groups.iter().flat_map(|(_, resources)| resources)).as_slice() {
-        &[resource] if single => resource.clone(),
-        all => json!({"total": all.len(), "items": all}),
-    };
     match &shown.output {
         Format::Table | Format::Wide if shown.merges_policies => tables(merged_policies(&groups).as_slice(), shown),
         Format::Table | Format::Wide => tables(&groups, shown),
-        Format::Name => print(&names(&groups, shown.all_meshes)),
-        Format::Yaml => {
-            let all = groups
-                .iter()
-                .flat_map(|(_, resources)| resources)
-                .map(resource::yaml)
-                .collect::<Result<Vec<_>>>()?;
-            print_data(&all.join("---\n"))
+        format => {
+            let all = Vec::from_iter(groups.iter().flat_map(|(_, resources)| resources));
+            print_data(&format.render(&all, single, shown.all_meshes)?)
         }
-        Format::Json => print_data(&resource::json(&as_json())?),
-        Format::JsonPath(template) => print_data(&template.render(&as_json())?),
     }
 }
 
@@ -349,27 +347,11 @@ fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
             note(&format!("There are no {}{namespace}{place}.", target.kind.path));
             continue;
         }
-        let meshes = shown.all_meshes || resources.iter().any(|resource| meta(resource).mesh != meta(&resources[0]).mesh);
+        let meshes = shown.all_meshes || are_in_several_meshes(resources);
         let table = views::table(&target.kind, resources, meshes, shown.output == Format::Wide);
         texts.push(table.render(width(), Paint::stdout()));
     }
     print(&texts.join("\n"))
-}
-
-/// Formats the resources' names as the other commands accept them.
-fn names(groups: &[(Target, Vec<Value>)], meshes: bool) -> String {
-    let mut out = String::new();
-    for (target, resources) in groups {
-        let kind = target.kind.name.to_lowercase();
-        for resource in resources {
-            let (mesh, name) = (meta(resource).mesh, meta(resource).name);
-            out += &match meshes && target.kind.is_in_mesh() {
-                true => format!("{kind}/{mesh}/{name}\n"),
-                false => format!("{kind}/{name}\n"),
-            };
-        }
-    }
-    out
 }
 
 #[cfg(test)]

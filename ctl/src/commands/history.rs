@@ -62,6 +62,8 @@ pub struct RollbackArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
     pub place: MeshArgs,
@@ -118,6 +120,7 @@ impl HistoryArgs {
 impl RollbackArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
+        self.output.reserve_stdout();
         let mut body = json!({"to": self.to, "dryRun": true});
         if let Some(field) = self.place.mesh.as_ref().filter(|_| self.words.is_empty()) {
             body["mesh"] = json!(field);
@@ -156,7 +159,11 @@ impl RollbackArgs {
         }
         warnings(&answer);
         let aborts = !plan.aborts_rollouts.is_empty();
-        if changes.is_empty() && !aborts {
+        let has_no_effect = changes.is_empty() && !aborts;
+        if has_no_effect || self.dry_run {
+            self.output.print_result(&answer)?;
+        }
+        if has_no_effect {
             note(&format!(
                 "There is nothing to change: the resources are as they were after revision {}. To undo a change, name the revision before it.",
                 plan.to
@@ -187,6 +194,7 @@ impl RollbackArgs {
         body["dryRun"] = json!(false);
         let done = client.call(Method::POST, path, Some(&body))?;
         warnings(&done.body);
+        self.output.print_result(&done.body)?;
         note(&format!("Rolled back to revision {}, as revision {}.", plan.to, done.revision));
         self.wait.after(&mut client, &done)
     }

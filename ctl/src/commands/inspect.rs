@@ -13,7 +13,7 @@ use crate::access::MeshArgs;
 use crate::kinds::{Kind, Kinds, Target};
 use crate::namespace::NamespaceArg;
 use crate::output::OutputArgs;
-use crate::resource::{ZONE, label, meta, reported_workload};
+use crate::resource::{DISPLAY_NAME, NAMESPACE, ZONE, label, meta, reported_workload};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, safe, warn, width};
 
@@ -58,7 +58,7 @@ impl InspectArgs {
         let kinds = Kinds::read(&mut client)?;
         let targets = kinds.targets(&self.words, &mesh)?;
         if self.view.admin && !matches!(&targets[..], [Target { name: Some(_), .. }]) {
-            return Err(Error::usage("--admin needs one proxy: `ursactl inspect proxy NAME --admin`"));
+            return Err(Error::usage("--admin needs one proxy: `ursactl describe proxy NAME --admin`"));
         }
         for (number, target) in targets.into_iter().enumerate() {
             let target = &target.locate(&mut client, self.namespace.get())?;
@@ -184,6 +184,7 @@ impl InspectArgs {
         if proxies.len() > PROXIES {
             note(&format!("There are {} proxies; these are the first {PROXIES}.", proxies.len()));
         }
+        note("Timeouts, retries and routes apply at each caller: `ursactl describe proxy CALLER --type policies` shows them.");
         Ok(())
     }
 
@@ -266,7 +267,7 @@ fn callers(rules: &InspectedRules) -> Table {
 fn cause(loaded: &LoadedServices, port: &str) -> Option<&'static str> {
     // A prefix match finds the service, because the KRI (Kuma resource identifier) of a port is the KRI of its service followed by the
     // port's section name.
-    let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
+    let service = loaded.all().find(|service| port.starts_with(&service.kri))?;
     Some(service.cause.text())
 }
 
@@ -291,13 +292,21 @@ fn destinations(outbounds: &[&LayoutPort], causes: &[&str], verdicts: Option<&[S
     table
 }
 
+/// Formats a service as the commands accept it: `[ZONE/]NAME[.NAMESPACE]`.
+fn service_name(service: &ResourceMeta) -> String {
+    let label = |key: &str| service.labels.get(key);
+    let zone = label(ZONE).map(|zone| format!("{zone}/")).unwrap_or_default();
+    let namespace = label(NAMESPACE).map(|namespace| format!(".{namespace}")).unwrap_or_default();
+    format!("{zone}{}{namespace}", label(DISPLAY_NAME).unwrap_or(&service.name))
+}
+
 /// Lists each policy type with where it applies and the policies that contribute to it.
 fn policies(rules: &InspectedRules) -> Table {
     let mut table = Table::new(["TYPE", "WHERE", "FROM"]);
     for of_kind in &rules.rules {
         let mut row = |place: &str, from: String| table.row([of_kind.kind.as_str(), place.trim_end(), &from].map(Cell::from));
         for to in &of_kind.to_resource_rules {
-            let place = format!("calls to {} {}", to.resource_meta.name, to.resource_section_name);
+            let place = format!("calls to {} {}", service_name(&to.resource_meta), to.resource_section_name);
             row(if to.resource_meta.kind == "Mesh" { "every call" } else { &place }, by([&to.rule]));
         }
         for InspectedInboundRules { inbound, rules } in &of_kind.inbound_rules {

@@ -13,6 +13,7 @@ use ursa_model::Kind;
 use crate::access::MeshArgs;
 use crate::kinds::part;
 use crate::namespace::NamespaceArg;
+use crate::output::WriteOutputArgs;
 use crate::resource::{meta, yaml};
 use crate::terminal::{line, print_data, print_step};
 use crate::wait::{Scope, Until, Wait};
@@ -26,6 +27,8 @@ pub struct AllowDenyFlags {
     /// Only print the policy
     #[arg(long)]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub(super) output: WriteOutputArgs,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -58,7 +61,11 @@ pub(crate) fn shared_identity(found: &CallerServicePermissions, caller: &str) ->
     })
 }
 
-pub(crate) fn print_policies(policies: &[Value]) -> Result<()> {
+/// Prints the policies of a dry run: as YAML, unless the user has chosen a format.
+pub(crate) fn print_policies(policies: &[Value], output: &WriteOutputArgs) -> Result<()> {
+    if output.is_data() {
+        return output.print(policies);
+    }
     policies
         .iter()
         .try_for_each(|policy| print_data(&format!("---\n{}", yaml(policy)?)))
@@ -75,8 +82,13 @@ pub(crate) struct PairChange<'a> {
 impl PairChange<'_> {
     /// Returns the body of the changeset.
     pub(crate) fn body(&self) -> Value {
+        json!({"put": self.put, "delete": self.deleted()})
+    }
+
+    /// Returns the type, mesh and name of each policy that the change deletes.
+    pub(crate) fn deleted(&self) -> Vec<Value> {
         let reference = |name: &String| json!({"type": Kind::MeshTrafficPermission.name(), "mesh": self.mesh, "name": name});
-        json!({"put": self.put, "delete": Value::from_iter(self.lifted.iter().map(reference))})
+        self.lifted.iter().map(reference).collect()
     }
 
     /// Writes the change in one revision. Prints a line for each policy; `effect` ends the lines of those that are written.

@@ -15,7 +15,7 @@ use crate::access::MeshArgs;
 use crate::documents::{Document, ROLLOUT_ANNOTATIONS};
 use crate::durations::age;
 use crate::kinds::part;
-use crate::output::OutputArgs;
+use crate::output::{OutputArgs, WriteOutputArgs};
 use crate::resource::{meta, status};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, Progress, note, print, safe, warn, width};
@@ -79,7 +79,13 @@ impl Watch {
     }
 
     /// Adds these flags to `request`, and sends it to the route `path`, which starts a rollout.
-    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, path: &str, mut request: Value) -> Result<()> {
+    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, path: &str, request: Value) -> Result<()> {
+        let rollout = self.create(client, path, request)?;
+        self.report(client, mesh, &rollout)
+    }
+
+    /// Creates the rollout, prints its waves, and returns it.
+    fn create(&self, client: &mut BlockingClient, path: &str, mut request: Value) -> Result<Value> {
         request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
         request["minCalls"] = json!(self.min_calls);
         request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
@@ -92,11 +98,16 @@ impl Watch {
         if let Err(error) = show_waves(client, text) {
             warn(&format!("the rollout has begun, but its waves cannot be listed: {error}"));
         }
-        let name = meta(&answer).name;
+        Ok(answer)
+    }
+
+    /// Follows a new rollout, or says how to do that.
+    fn report(&self, client: &mut BlockingClient, mesh: &str, rollout: &Value) -> Result<()> {
+        let name = meta(rollout).name;
         if self.follow {
             return follow(client, mesh, name);
         }
-        print(&line(name, &StatusText::of(&answer).message))?;
+        print(&line(name, &StatusText::of(rollout).message))?;
         note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
         Ok(())
     }
@@ -165,16 +176,18 @@ impl InWaves {
     }
 
     /// Starts the rollout. `request` is an object with the field `put`, `delete` or both.
-    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, mut request: Value) -> Result<()> {
+    pub(crate) fn start(&self, client: &mut BlockingClient, mesh: &str, mut request: Value, output: &WriteOutputArgs) -> Result<()> {
         request["waves"] = json!(self.rollout);
-        self.watch.start(client, mesh, &collection(mesh), request)
+        let rollout = self.watch.create(client, &collection(mesh), request)?;
+        output.print(std::slice::from_ref(&rollout))?;
+        self.watch.report(client, mesh, &rollout)
     }
 }
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum RolloutCommand {
     /// List the rollouts, or show one with its call statistics. `apply --rollout` starts one
-    #[command(alias = "list")]
+    #[command(aliases = ["list", "history"])]
     Status(RolloutStatusArgs),
     /// Start no further wave; the rollout is still rolled back if calls get worse
     Pause(RolloutNameArgs),
@@ -190,6 +203,8 @@ pub enum RolloutCommand {
 pub struct RolloutNameArgs {
     /// The rollout [default: the only one that is running or paused]
     name: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     place: MeshArgs,
 }
@@ -318,7 +333,10 @@ impl RolloutCommand {
         let (mut client, mesh) = one.place.open()?;
         let name = chosen(&mut client, &mesh, one.name.as_ref())?;
         let answer = client.call(Method::POST, &format!("{}/{}/{action}", collection(&mesh), part(&name)), None)?;
-        print(&line(&name, &StatusText::of(&answer.body).message))
+        match one.output.is_data() {
+            true => one.output.print(&answer.body),
+            false => print(&line(&name, &StatusText::of(&answer.body).message)),
+        }
     }
 }
 

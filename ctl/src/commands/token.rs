@@ -10,7 +10,8 @@ use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::labels::ZONE;
 
 use crate::access::{ConnectionArgs, MeshArgs};
-use crate::terminal::{print, warn};
+use crate::output::OutputArgs;
+use crate::terminal::warn;
 use crate::wait::duration;
 
 mod list;
@@ -50,6 +51,8 @@ pub struct UserTokenArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
@@ -64,6 +67,8 @@ pub struct ZoneTokenArgs {
     /// How long the token is valid, such as 24h or 365d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub access: ConnectionArgs,
 }
@@ -86,6 +91,8 @@ pub struct DataplaneTokenArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub place: MeshArgs,
 }
 
@@ -96,25 +103,38 @@ impl TokenCommand {
                 name,
                 group,
                 valid_for,
+                output,
                 access,
-            }) => issue(&mut access.open()?, "user", &json!({"name": name, "groups": group}), *valid_for),
+            }) => output.print_token(&issue(
+                &mut access.open()?,
+                "user",
+                &json!({"name": name, "groups": group}),
+                *valid_for,
+            )?),
             Self::Zone(ZoneTokenArgs {
                 zone,
                 scope,
                 valid_for,
+                output,
                 access,
-            }) => issue(&mut access.open()?, "zone", &json!({"zone": zone, "scope": scope}), *valid_for),
+            }) => output.print_token(&issue(
+                &mut access.open()?,
+                "zone",
+                &json!({"zone": zone, "scope": scope}),
+                *valid_for,
+            )?),
             Self::Dataplane(dataplane) => {
                 let (mut client, mesh) = dataplane.place.open()?;
                 let zones = dataplane.zone.iter().map(|zone| format!("{ZONE}={zone}"));
                 let tags = tags(&Vec::from_iter(zones.chain(dataplane.tag.clone())))?;
                 let body = json!({"mesh": mesh, "name": dataplane.name, "workload": dataplane.workload, "tags": tags});
-                issue(&mut client, "dataplane", &body, dataplane.valid_for)?;
+                let token = issue(&mut client, "dataplane", &body, dataplane.valid_for)?;
+                dataplane.output.print_token(&token)?;
                 let Ok(ZoneSyncStateList { zones: known, .. }) = client.read_as("/zones/_applied") else {
                     return Ok(());
                 };
                 for zone in dataplane.zone.iter().filter(|zone| known.iter().all(|one| one.name != **zone)) {
-                    warn(&format!("no zone {zone} has connected yet: see `ursactl zones`"));
+                    warn(&format!("no zone {zone} has connected yet: see `ursactl zone list`"));
                 }
                 if tags.get(ZONE).is_none() {
                     warn("the token works in every zone, so the proxy's zone could use it in the others. To prevent that, add --zone");
@@ -193,13 +213,13 @@ fn tags(flags: &[String]) -> Result<Value> {
     Ok(Value::Object(tags))
 }
 
-pub(super) fn issue(client: &mut BlockingClient, kind: &str, body: &Value, valid_for: Duration) -> Result<()> {
+pub(super) fn issue(client: &mut BlockingClient, kind: &str, body: &Value, valid_for: Duration) -> Result<String> {
     let mut body = body.clone();
     body["validFor"] = json!(format!("{}s", valid_for.as_secs()));
     let answer = client.call(Method::POST, &format!("/tokens/{kind}"), Some(&body))?;
     match answer.text.trim() {
         "" => Err(Error::failed("the control plane answers without a token")),
-        token => print(&format!("{token}\n")),
+        token => Ok(token.to_owned()),
     }
 }
 

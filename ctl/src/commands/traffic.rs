@@ -237,6 +237,8 @@ pub(super) struct Accept {
     /// The service or outside host, as its alarm names it: `pay`, `pay.shop`, `api.example.com:443`
     service: String,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     namespace: NamespaceArg,
     #[command(flatten)]
     pub(super) place: MeshArgs,
@@ -271,6 +273,7 @@ impl Accept {
         }
         let path = format!("/meshes/{}/_accept-calls/{}", part(&mesh), part(name));
         let accepted: BaselineAcceptanceResponse = typed(&client.call(hyper::Method::POST, &path, None)?.body)?;
+        self.output.print_result(&json!(accepted))?;
         if let Some(MissingZone { zone, reason, .. }) = accepted.missing.first() {
             let done = accepted.zones.len();
             let all = done + accepted.missing.len();

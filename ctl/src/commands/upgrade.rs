@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use ursa_api::{cluster::ClusterView, index::ApiIndex};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
@@ -15,6 +15,7 @@ use ursa_model::{Kind, Labels, capabilities::UrsaRelease, labels};
 use self::notes::{Condition, Note, Time};
 use crate::access::ConnectionArgs;
 use crate::health::Overview;
+use crate::output::OutputArgs;
 use crate::resource::{ZONE, display_name, label, meta};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, print, width};
@@ -46,6 +47,8 @@ pub struct UpgradeCheckArgs {
     /// Also show the notes that do not seem to concern your mesh
     #[arg(long)]
     all: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub access: ConnectionArgs,
 }
@@ -235,6 +238,13 @@ impl Mesh {
             ));
         }
         steps.push("Do what the notes under \"After\" say.".to_owned());
+        steps.push(match to < UrsaRelease::CURRENT {
+            true => format!(
+                "Run this command again: do not skip a version on the way to {}.",
+                UrsaRelease::CURRENT
+            ),
+            false => "Upgrade the proxies: `ursactl upgrade proxies` lists them. The old ones keep working until then.".to_owned(),
+        });
         steps
     }
 }
@@ -307,12 +317,15 @@ impl UpgradeCheckArgs {
         let mut client = self.access.open()?;
         let mesh = Mesh::read(&mut client)?;
         let from = self.from.unwrap_or(mesh.oldest());
+        if self.output.is_data() {
+            return self.output.print(&data(&mut client, &mesh, from, self.all)?);
+        }
         let mut out = mesh.versions() + "\n";
         if !mesh.is_global {
             out += "This is only one zone. If it has a global control plane, ask that one about the whole mesh.\n";
         }
         if mesh.own <= UrsaRelease::CURRENT {
-            out += &stored::report(&mut client, self.all)?;
+            out += &stored::StoredResourceValidation::run(&mut client)?.report(self.all);
         }
         let Some(to) = UrsaRelease::all().find(|release| *release > from) else {
             out += &match mesh.old_proxies.values().sum::<usize>() {
@@ -338,14 +351,7 @@ impl UpgradeCheckArgs {
             return print(&out);
         };
         out += &format!("From {from} to {to}, in this order:\n");
-        let mut steps = mesh.steps(to);
-        steps.push(match to < UrsaRelease::CURRENT {
-            true => format!(
-                "Run this command again: do not skip a version on the way to {}.",
-                UrsaRelease::CURRENT
-            ),
-            false => "Upgrade the proxies: `ursactl upgrade proxies` lists them. The old ones keep working until then.".to_owned(),
-        });
+        let steps = mesh.steps(to);
         out.extend(steps.iter().zip(1..).map(|(step, number)| hanging(&format!("  {number}. "), step)));
         if mesh.is_global && to == UrsaRelease::CURRENT && mesh.runs_proxies(true) {
             out += "In Kubernetes, `ursactl upgrade clusters` upgrades the control planes in this order.\n";
@@ -354,28 +360,57 @@ impl UpgradeCheckArgs {
     }
 }
 
-/// Formats the notes for the upgrade from a release that concern the mesh, or all of them, and says whether there is a way back.
-fn notes_for(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<String> {
-    let mut out = String::new();
-    let (all, mut shown) = (notes::of(from), 0);
+/// Returns the report as data. Without a later release, it has no steps and no notes.
+fn data(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<Value> {
+    let to = UrsaRelease::all().find(|release| *release > from);
+    let zone = |(name, (release, is_online)): (&String, &(Option<UrsaRelease>, bool))| json!({"name": name, "version": release.map(|release| release.to_string()), "online": is_online});
+    let notes = to.map(|_| chosen_notes(client, mesh, from, shows_all)).transpose()?;
+    let note = |(time, text): (Time, String)| json!({"time": format!("{time:?}").to_lowercase(), "text": text});
+    let stored = (mesh.own <= UrsaRelease::CURRENT).then(|| stored::StoredResourceValidation::run(client));
+    Ok(json!({
+        "version": mesh.own.to_string(),
+        "zones": Value::from_iter(mesh.zones.iter().map(zone)),
+        "olderProxies": mesh.old_proxies,
+        "from": from.to_string(),
+        "to": to.map(|to| to.to_string()),
+        "steps": to.map(|to| mesh.steps(to)).unwrap_or_default(),
+        "notes": Value::from_iter(notes.into_iter().flatten().map(note)),
+        "canGoBack": mesh.cluster.feature_level <= from.level(),
+        "validation": stored.transpose()?,
+    }))
+}
+
+/// Returns the texts of the notes for the upgrade from a release that concern the mesh, or of all.
+fn chosen_notes(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<Vec<(Time, String)>> {
     let mut judge = Judge {
         client,
         mesh,
         lists: BTreeMap::new(),
     };
-    for time in [Time::Before, Time::During, Time::After] {
-        let mut texts = Vec::new();
-        for note in all.iter().filter(|note| note.time == time) {
-            let names = if note.conditions.is_empty() { None } else { judge.concerns(note)? };
-            match names.or_else(|| shows_all.then(BTreeSet::new)) {
-                Some(names) if names.is_empty() => texts.push(item(&note.text)),
-                Some(names) => texts.push(item(&format!("{}\nCheck whether this holds for: {}.", note.text, listed(&names)))),
-                None => {}
-            }
+    let mut chosen = Vec::new();
+    for note in notes::of(from) {
+        let names = if note.conditions.is_empty() { None } else { judge.concerns(&note)? };
+        match names.or_else(|| shows_all.then(BTreeSet::new)) {
+            Some(names) if names.is_empty() => chosen.push((note.time, note.text)),
+            Some(names) => chosen.push((
+                note.time,
+                format!("{}\nCheck whether this holds for: {}.", note.text, listed(&names)),
+            )),
+            None => {}
         }
-        shown += texts.len();
+    }
+    Ok(chosen)
+}
+
+/// Formats the [`chosen_notes`], and says whether there is a way back.
+fn notes_for(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<String> {
+    let mut out = String::new();
+    let chosen = chosen_notes(client, mesh, from, shows_all)?;
+    let (all, shown) = (notes::of(from), chosen.len());
+    for time in [Time::Before, Time::During, Time::After] {
+        let texts = String::from_iter(chosen.iter().filter(|(own, _)| *own == time).map(|(_, text)| item(text)));
         if !texts.is_empty() {
-            out += &format!("\n{time:?}:\n{}", texts.concat());
+            out += &format!("\n{time:?}:\n{texts}");
         }
     }
     out += &match mesh.cluster.feature_level > from.level() {

@@ -5,11 +5,10 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::applied::{ZoneSyncState, ZoneSyncStateList};
-use ursa_api::{lists::ItemList, writes::EnrolmentToken};
+use ursa_api::writes::EnrolmentToken;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{FailureExitCode, Result};
 use ursa_diagnosis::health::HealthState;
-use ursa_rollout::drain;
 
 use super::deletions::PendingDeletionsArgs;
 use super::drain::{DrainArgs, DrainStatusArgs, DrainStepArgs};
@@ -20,7 +19,7 @@ use crate::kinds::part;
 use crate::output::OutputArgs;
 use crate::resource::meta;
 use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, line, note, print, width};
+use crate::terminal::{Colour, Paint, note, print, width};
 use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
@@ -66,6 +65,8 @@ pub struct ZoneEnrollArgs {
     #[arg(long, value_name = "URL")]
     reached_at: Vec<String>,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub access: ConnectionArgs,
 }
 
@@ -107,7 +108,7 @@ impl ZoneCommand {
         let body = json!({"name": enroll.zone, "validFor": format!("{}s", enroll.valid_for.as_secs()), "replace": enroll.replace, "addresses": addresses});
         let answer = BlockingClient::new(&context)?.call(Method::POST, "/enrolments", Some(&body))?.body;
         let (EnrolmentToken { token, expires, .. }, zone) = (typed(&answer)?, &enroll.zone);
-        print(&format!("{}\n", line(&token)))?;
+        enroll.output.print_token(&token)?;
         note(&format!("The token lets one machine join as zone {zone}, until {expires}."));
         Ok(())
     }
@@ -138,29 +139,24 @@ impl ZonesArgs {
             Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => ZoneSyncStateList::default(),
             Err(error) => return Err(error),
         };
-        let drains: Vec<drain::DrainStatus> = match client.get("/zones/_drains") {
-            Ok(list) => typed::<ItemList<_>>(&list)?.items,
-            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Failed) => Vec::new(),
-            Err(error) => return Err(error),
-        };
         if self.output.is_data() {
+            let drains = health::drains(&mut client)?;
             return self.output.print(&json!({"items": zones, "applied": applied, "drains": drains}));
         }
-        print(&table(&zones, &applied, &drains).render(width(), Paint::stdout()))
+        print(&table(&zones, &applied).render(width(), Paint::stdout()))
     }
 }
 
-fn table(zones: &[Value], applied: &ZoneSyncStateList, drains: &[drain::DrainStatus]) -> Table {
+fn table(zones: &[Value], applied: &ZoneSyncStateList) -> Table {
     let mut table = Table::new(["NAME", "STATUS", "DRAINED", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
     for zone in zones {
         let overview = Overview::of(zone);
         let (health, connection) = (overview.health(), overview.open_connection());
         let progress = applied.zones.iter().find(|other| other.name == meta(zone).name);
-        let drain = drains.iter().find(|drain| drain.zone == meta(zone).name);
         table.row([
             Cell::from(meta(zone).name),
             health::cell(health.state),
-            drain.map_or_else(Cell::default, drained),
+            overview.drained_cell(),
             progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision, health.state)),
             Cell::from(age(&connection.open_since.unwrap_or_default())),
             Cell::from(connection.version),
@@ -168,15 +164,6 @@ fn table(zones: &[Value], applied: &ZoneSyncStateList, drains: &[drain::DrainSta
         ]);
     }
     table.without_empty()
-}
-
-/// Formats the percentage of a zone's calls that a drain has moved to other zones.
-fn drained(drain: &drain::DrainStatus) -> Cell {
-    match (drain.record.shift.percent, drain.record.phase) {
-        (percent, drain::DrainPhase::Paused) => Cell::from(format!("{percent} %, paused")).colour(Colour::Yellow),
-        (0, _) => Cell::default(),
-        (percent, _) => Cell::from(format!("{percent} %")).colour(Colour::Yellow),
-    }
 }
 
 /// Formats whether the zone is up to date, and if not, which revision it has.
@@ -204,7 +191,7 @@ mod tests {
         let applied = json!({"revision": 9, "zones": [{"name": "a", "applied": true, "stored": 9}, {"name": "b", "applied": false, "stored": 7},
             {"name": "d", "applied": false}]});
         let applied = serde_json::from_value(applied).unwrap();
-        let shown = table(&[zone("a"), zone("b"), json!({"name": "d", "zone": {}})], &applied, &[]).render(None, Paint(false));
+        let shown = table(&[zone("a"), zone("b"), json!({"name": "d", "zone": {}})], &applied).render(None, Paint(false));
         let rows: Vec<String> = shown
             .lines()
             .map(|line| line.split_whitespace().take(6).collect::<Vec<_>>().join(" "))

@@ -82,6 +82,47 @@ fn output_flag_and_json_flag_print_the_same_data() {
 }
 
 #[test]
+fn commands_that_write_print_only_data_with_the_output_flag() {
+    let bed = CtlFixture::new();
+    let file = bed.file("a.yaml", "type: MeshTimeout\nname: a\nspec: {idle: 60s}\n");
+    let data = |line: &str| serde_json::from_str::<Value>(&output(&bed, line)).unwrap();
+
+    let differs = bed.run(&["diff", "-f", &file, "-o", "json"]);
+    let change = &serde_json::from_str::<Value>(&differs.out).unwrap()["items"][0];
+    assert_eq!(
+        (differs.code, &change["before"], &change["after"]["name"]),
+        (1, &Value::Null, &json!("a"))
+    );
+
+    let created = bed.run(&["apply", "-f", &file, "-o", "name"]);
+    assert_eq!(created.out, "meshtimeout/a\n");
+    assert!(created.err.ends_with("MeshTimeout default/a created\n"), "{}", created.err);
+    assert_eq!(data(&format!("apply -f {file} --json")), data("get mt a -o json"));
+    assert_eq!(output(&bed, &format!("apply -f {file} -o jsonpath={{.spec.idle}}")), "1m0s");
+    assert_eq!(data(&format!("diff -f {file} -o json"))["items"], json!([]));
+    assert_eq!(output(&bed, "delete mt a b --ignore-not-found -o name"), "meshtimeout/a\n");
+    assert_eq!(data("explain meshtimeout.spec.to -o json")["type"], "array");
+}
+
+#[test]
+fn every_view_of_a_zone_shows_its_drain() {
+    let drain = ursa_rollout::drain::DrainStatus::default();
+    let mut drain = json!(drain);
+    (drain["zone"], drain["percent"]) = (json!("east"), json!(50));
+    let east = json!({"type": "ZoneOverview", "name": "east", "zone": {}});
+    let bed = serving(&[
+        ("/zones/east", json!({"type": "Zone", "name": "east"})),
+        ("/zones/east/_overview", east.clone()),
+        ("/zones/_overview", json!({"items": [east]})),
+        ("/zones/_drains", json!({"items": [drain]})),
+        ("/_health", json!({"verdict": "ok", "checks": [], "zones": []})),
+    ]);
+    for line in ["get zones", "zone list", "describe zone east"] {
+        assert!(output(&bed, line).contains(" 50 %"), "{line}");
+    }
+}
+
+#[test]
 fn namespace_flag_filters_lists_and_completes_names() {
     let bed = serving(&[types()]);
     for line in ["get timeouts", "describe timeouts", "get timeouts --watch", "get service orders"] {
@@ -113,7 +154,7 @@ fn namespace_flag_filters_lists_and_completes_names() {
 #[test]
 fn service_name_with_a_zone_finds_the_stored_service() {
     let ports = json!([{"port": 80, "name": "http"}, {"port": 5432}]);
-    let orders = json!({"name": "orders-x7", "kri": "kri_msvc_default_west__orders_", "spec": {"ports": ports}});
+    let orders = json!({"type": "MeshService", "name": "orders-x7", "kri": "kri_msvc_default_west__orders_", "spec": {"ports": ports}});
     let unknown = json!({"works": false, "steps": [{"step": "name", "verdict": "failed", "message": "no such service"}]});
     let bed = serving(&[
         types(),

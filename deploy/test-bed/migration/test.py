@@ -55,7 +55,7 @@ def guide(words: str, machine: str = "web-1", zone: str = "") -> str:
     script = block.replace("web-1", machine).replace("east", zone or MACHINES[machine][0])
     script = re.sub("/etc/ursa|/etc/systemd/system", f"{WORK}/{machine}", script).replace("/opt/ursa", f"{WORK}/bin")
     if machine == IPV6:
-        script = script.replace("move withdraw", "move withdraw --has-ipv4")
+        script = script.replace("migrate withdraw", "migrate withdraw --has-ipv4")
     if machine in NOT_REDIRECTED:
         script = script.replace(" --transparent-proxy", "")
     # These machines have no systemd.
@@ -184,14 +184,14 @@ def reached(state: str) -> None:
 
 def move(machine: str, unit: str = "ursa-sidecar") -> None:
     zone = MACHINES[machine][0]
-    guide("move withdraw", machine)
+    guide("migrate withdraw", machine)
     shell(f"install -m 600 -o kuma-dp ursa/dataplanes/{zone}/default/{machine}.yaml {machine}.token {machine}")
     shell(f"install -m 600 -o kuma-dp {zone}/data/tls/ca.crt {machine}/zone-ca.crt")
     own = [caller for caller in callers if machine in [caller.host, caller.target]]
     for caller in own:
         caller.judge(False)
     guide(f"enable --now {unit}", machine)
-    guide("move status --context east", machine)
+    guide("migrate status --context east", machine)
     for caller in own:
         caller.judge(True)
 
@@ -214,10 +214,10 @@ def test() -> None:
     # These make the export longer than one page of Kuma's default size, at which kumactl stops.
     secrets = "".join(f"---\n{{type: Secret, mesh: default, name: a-{number}, data: YQ==}}\n" for number in range(100))
     shell(f"kumactl apply -f - <<<'{secrets}'; kumactl export --profile all --include-admin >log/kumactl-export.log", "kuma-global")
-    guide("ursactl migrate")
-    withdraw = "ursactl move withdraw --context east --kuma kuma-east -f ursa/dataplanes/east/default"
+    guide("ursactl migrate -f")
+    withdraw = "ursactl migrate withdraw --context east --kuma kuma-east -f ursa/dataplanes/east/default"
     refused(withdraw, "issues no such certificates")
-    refused("ursactl move status --context east --kuma kuma-east", "only one control plane knows")
+    refused("ursactl migrate status --context east --kuma kuma-east", "only one control plane knows")
     guide("-f ursa/resources")
     wait(lambda: refused(withdraw, "lacks its converted services"))
     guide("for each zone", zone="east")
@@ -230,8 +230,8 @@ def test() -> None:
         labels: {ursa.io/egress-zone: north}, spec: {match: {port: 80}, endpoints: [{address: 10.77.0.1, port: 80}]}}'""")
     refused(withdraw, "no egress for the external services far:")
     assert "far deleted" in guide("-f ursa/resources")
-    wait_for("ursactl move status --context global | grep '0 moved, 9 left'")
-    refused("ursactl move identities --context global", "must move first")
+    wait_for("ursactl migrate status --context global | grep '0 moved, 9 left'")
+    refused("ursactl migrate identities --context global", "must move first")
     wait_for("ursactl check --context global >log/check-at-start.log")
 
     each(move, ["backend-1", "orders-1"])

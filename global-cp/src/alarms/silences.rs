@@ -88,7 +88,7 @@ impl SilenceRequest {
         };
         let reason = match &Vec::from_iter(found.into_iter().map(silence))[..] {
             [one] => return Ok(one.clone()),
-            [] => "no service, workload or zone has this name; `ursactl get services` and `ursactl zones` list them".to_owned(),
+            [] => "no service, workload or zone has this name; `ursactl get services` and `ursactl zone list` list them".to_owned(),
             several => format!(
                 "it can mean {}. Write NAME.NAMESPACE or name the mesh, or give only the zone",
                 listed(several.iter().map(ToString::to_string))

@@ -1,4 +1,4 @@
-// The page Tap: the single calls to a service as they happen, or their sums, as `ursactl tap` and `ursactl top --by` show them.
+// The page Tap: the single calls to a service as they happen, or their sums, as `ursactl tap` and `ursactl traffic --by` show them.
 import { html, useEffect, useState } from './preact.js';
 import { stream } from './api.js';
 import { FIGURES } from './edges.js';

@@ -46,8 +46,8 @@ pub(crate) fn describe(lags: &[Lag<'_>], what: &str) -> Option<String> {
     let (_, first) = lags.first()?;
     let (names, name, why) = (names(lags), &first.name, &first.message);
     Some(match lags.len() {
-        1 => format!("proxy {names} does not run {what}: {why}; see `ursactl proxies`"),
-        _ => format!("proxies {names} do not run {what} ({name}: {why}); see `ursactl proxies`"),
+        1 => format!("proxy {names} does not run {what}: {why}; see `ursactl get proxies`"),
+        _ => format!("proxies {names} do not run {what} ({name}: {why}); see `ursactl get proxies`"),
     })
 }
 

@@ -218,7 +218,7 @@ impl RolloutSupervisor {
         let is_late = seconds(rollout.resource.modified.max(self.watch.first_check), now) >= DELIVERY;
         if !waiting.is_empty() {
             let zones = some_of(waiting.iter().map(String::as_str));
-            let why = format!("the changes have not reached {zones} within {DELIVERY} s; see `ursactl zones`");
+            let why = format!("the changes have not reached {zones} within {DELIVERY} s; see `ursactl zone list`");
             return is_late.then_some(RolloutStep::Pause(why));
         }
         let lagging = check.lagging(scope, self.watch.note_stored(now));

@@ -31,7 +31,7 @@ pub enum Error {
     NoZone(String),
     #[error("the share in wave {0:?} must be a whole number from 1% to 100%")]
     Percent(String),
-    #[error("there is no zone {name:?}{}", nearest.as_ref().map_or_else(|| "; `ursactl zones` lists them".to_owned(), |near| format!(", did you mean {near:?}?")))]
+    #[error("there is no zone {name:?}{}", nearest.as_ref().map_or_else(|| "; `ursactl zone list` lists them".to_owned(), |near| format!(", did you mean {near:?}?")))]
     UnknownZone { name: String, nearest: Option<String> },
     #[error("no zone has the label {0:?}")]
     UnknownLabel(String),

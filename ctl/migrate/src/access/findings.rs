@@ -151,7 +151,7 @@ pub(super) fn explain_lists(before: &KumaAccess<'_>, out: &mut ConversionOutput)
             .iter()
             .any(|entry| entry.action != Action::Deny && !entry.tags.is_empty())
         {
-            let text = "Ursa allows a caller only by its first service in alphabetical order. Until `ursactl move identities`, convert again \
+            let text = "Ursa allows a caller only by its first service in alphabetical order. Until `ursactl migrate identities`, convert again \
                         before you give a caller another port or Service.";
             out.note(GENERAL, ConversionStatus::Changed, text);
         }

@@ -38,7 +38,7 @@ pub(super) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, conf:
         let values = format!("{} {}", text(&patch["value"]), patch["jsonPatches"]);
         if let Some(cluster) = kuma_cluster(conversion, &values) {
             return Err(format!(
-                "It names Kuma's cluster {cluster}, which has another name in Ursa: find that with `ursactl inspect`."
+                "It names Kuma's cluster {cluster}, which has another name in Ursa: find that with `ursactl describe proxy NAME --type config-dump`."
             ));
         }
         for found in matches(conversion, part, patch["match"].clone(), &written)? {
@@ -61,7 +61,7 @@ pub(super) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, conf:
     if !all.is_empty() {
         conversion.changed(
             old,
-            "Ursa builds another configuration of Envoy, and skips a patch that fails: check the effect with `ursactl inspect`.",
+            "Ursa builds another configuration of Envoy, and skips a patch that fails: check the effect with `ursactl describe proxy NAME --type config-dump`.",
         );
         set(conf, "appendModifications", all.into());
     }
@@ -69,7 +69,9 @@ pub(super) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource, conf:
 }
 
 fn untranslated(part: &str, field: &str, value: &Value) -> String {
-    format!("`{part}.match.{field}` is {value}, but Ursa gives Envoy other names, tags and origins: find them with `ursactl inspect`.")
+    format!(
+        "`{part}.match.{field}` is {value}, but Ursa gives Envoy other names, tags and origins: find them with `ursactl describe proxy NAME --type config-dump`."
+    )
 }
 
 /// Returns a copy of a match with these fields.

@@ -42,7 +42,7 @@ fn unparsable_document_is_reported_and_unsafe_if_a_security_policy() {
     )
     .reports(ConversionStatus::Unsafe, "not YAML");
     let page = Vec::from_iter((0..100).map(|n| format!("type: ServiceInsight\nname: s{n}")));
-    MigrationOutcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(ConversionStatus::Unsafe, "ursactl move export");
+    MigrationOutcome::of(&["# Product: Kuma", &page.join("\n---\n")]).reports(ConversionStatus::Unsafe, "ursactl migrate export");
 }
 
 #[test]

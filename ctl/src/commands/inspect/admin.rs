@@ -1,4 +1,4 @@
-//! `ursactl inspect proxy NAME --admin`: serves the read-only pages of an Envoy's admin interface to a local browser or to curl.
+//! `ursactl describe proxy NAME --admin`: serves the read-only pages of an Envoy's admin interface to a local browser or to curl.
 //!
 //! No request is forwarded. Each page is a GET to the control plane, which checks the user's role and removes the proxy's token. The command
 //! listens on loopback, and each path begins with a random key, so other pages in the browser get no access.
@@ -115,7 +115,7 @@ async fn respond(server: Arc<Server>, request: Request) -> Response {
     // Guard against DNS rebinding: another site can point its own name at this machine.
     let is_own_host = head.headers.get(header::HOST).is_some_and(|host| *host == server.host);
     let Some(name) = head.uri.path().strip_prefix(&server.root).filter(|_| is_own_host) else {
-        return (StatusCode::FORBIDDEN, "open the address that `ursactl inspect` has printed\n").into_response();
+        return (StatusCode::FORBIDDEN, "open the address that `ursactl describe` has printed\n").into_response();
     };
     if head.method != Method::GET {
         return (

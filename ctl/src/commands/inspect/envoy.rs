@@ -1,4 +1,4 @@
-//! `ursactl inspect proxy NAME --type WHAT`: shows the state of a proxy's Envoy, or the configuration that the control plane generates for it.
+//! `ursactl describe proxy NAME --type WHAT`: shows the state of a proxy's Envoy, or the configuration that the control plane generates for it.
 //! Responses are printed unchanged, for `jq` and `grep`.
 use clap::{Args, ValueEnum};
 use hyper::Method;

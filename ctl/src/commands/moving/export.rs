@@ -1,4 +1,4 @@
-//! `ursactl move export`: prints all resources of Kuma. `kumactl export` reads only the first 100 of each kind in a mesh, and a lost
+//! `ursactl migrate export`: prints all resources of Kuma. `kumactl export` reads only the first 100 of each kind in a mesh, and a lost
 //! permission can let callers in. Source: Kuma 2.14, `List` in `pkg/plugins/resources/remote/store.go`.
 use clap::Args;
 use ursa_ctl_client::client::BlockingClient;

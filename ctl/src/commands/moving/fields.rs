@@ -1,4 +1,4 @@
-//! The fields of Kuma's and Ursa's resources that `ursactl move` reads. The types of `ursa-model` would refuse some values of Kuma 2, such as
+//! The fields of Kuma's and Ursa's resources that the steps of `ursactl migrate` read. The types of `ursa-model` would refuse some values of Kuma 2, such as
 //! a built-in gateway. Every field may be absent, because Kuma leaves out default values.
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! `ursactl move identities`: replaces the MeshIdentity in Kuma 2's form with a default one, without a failed call.
+//! `ursactl migrate identities`: replaces the MeshIdentity in Kuma 2's form with a default one, without a failed call.
 //!
 //! Each step is in effect at all proxies before the next one begins:
 //!
@@ -71,7 +71,7 @@ impl MoveIdentitiesArgs {
         let proxies = planes::proxies(&mut global, &mesh)?;
         require(
             !proxies.is_empty() && !proxies.values().any(planes::Proxy::is_stand_in),
-            "Kuma's proxies accept only the old IDs, so all proxies must move first: `ursactl move status` lists what is left",
+            "Kuma's proxies accept only the old IDs, so all proxies must move first: `ursactl migrate status` lists what is left",
         )?;
         let (old, others): (Vec<_>, Vec<_>) = planes::identities(&mut global, &mesh)?.into_iter().partition(has_kuma_form);
         require(
@@ -112,7 +112,7 @@ impl MoveIdentitiesArgs {
         if self.finish {
             return switch.finish(&old);
         }
-        note("All proxies have their new IDs. `ursactl move identities --finish` removes the old ones.");
+        note("All proxies have their new IDs. `ursactl migrate identities --finish` removes the old ones.");
         Ok(())
     }
 

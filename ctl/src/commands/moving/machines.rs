@@ -1,4 +1,4 @@
-//! `ursactl move withdraw`, `announce` and `token`: keep a machine's stand-ins right while its sidecar is replaced, in either direction.
+//! `ursactl migrate withdraw`, `announce` and `token`: keep a machine's stand-ins right while its sidecar is replaced, in either direction.
 //!
 //! A sidecar that stops or starts tells its own control plane. These commands tell the other one.
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ use crate::clusters::waiting::{require, until};
 use crate::commands::token::issue;
 use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, part};
+use crate::output::OutputArgs;
 use crate::resource::label;
 use crate::terminal::{line, note, print_step, warn};
 use crate::wait::{Until, duration};
@@ -92,7 +93,7 @@ impl MoveTokenArgs {
         let given = file.labels.iter();
         let tags = BTreeMap::from_iter(given.filter(|(key, _)| *key != labels::STAND_IN).map(|(key, value)| (key, [value])));
         let claims = json!({"mesh": mesh, "name": one.name, "workload": label(&one.value, labels::WORKLOAD), "tags": tags});
-        issue(&mut ursa, "dataplane", &claims, self.valid_for)
+        OutputArgs::default().print_token(&issue(&mut ursa, "dataplane", &claims, self.valid_for)?)
     }
 }
 
@@ -180,7 +181,7 @@ impl MoveWithdrawArgs {
         );
         for service in leaving.difference(&served) {
             warn(&format!(
-                "{service} has no other ready instance in this zone: until `ursactl move announce`, its calls need another zone"
+                "{service} has no other ready instance in this zone: until `ursactl migrate announce`, its calls need another zone"
             ));
         }
         planes::wait_for(Until::Proxies, &mut zone.ursa, self.machines.timeout)?;
@@ -191,7 +192,7 @@ impl MoveWithdrawArgs {
             ));
             std::thread::sleep(self.settle);
         }
-        note("Now replace the sidecar. Then run `ursactl move announce`.");
+        note("Now replace the sidecar. Then run `ursactl migrate announce`.");
         Ok(())
     }
 }

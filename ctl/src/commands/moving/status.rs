@@ -1,4 +1,4 @@
-//! `ursactl move status`: lists the proxies that are left at Kuma, and the stand-ins that are wrong.
+//! `ursactl migrate status`: lists the proxies that are left at Kuma, and the stand-ins that are wrong.
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
@@ -58,10 +58,10 @@ impl MoveStatusArgs {
         let identities = planes::identities(&mut ursa, &mesh)?;
         let next = match (identities.iter().any(planes::has_kuma_form), identities.len()) {
             _ if left > 0 => "Keep Kuma running, and change each policy at both control planes.",
-            _ if moved == 0 => "Ursa knows no proxy from Kuma; `ursactl move announce` adds those of machines.",
+            _ if moved == 0 => "Ursa knows no proxy from Kuma; `ursactl migrate announce` adds those of machines.",
             _ if !is_global => "The global control plane shows the other zones.",
-            (true, 1) => "Next: stop Kuma, and run `ursactl move identities`.",
-            (true, _) => "Next: `ursactl move identities --finish`.",
+            (true, 1) => "Next: stop Kuma, and run `ursactl migrate identities`.",
+            (true, _) => "Next: `ursactl migrate identities --finish`.",
             (false, _) => "The move is complete.",
         };
         if self.output.is_data() {
@@ -90,8 +90,8 @@ fn problems(at_ursa: &BTreeMap<String, Proxy>, at_kuma: &BTreeMap<String, Proxy>
         for (proxy, stand_in) in [(old, new), (new, at_kuma.get(&format!("{name}{AT_URSA}")))] {
             let runs = proxy.is_some_and(|proxy| proxy.is_connected() && proxy.is_ready());
             let problem = match stand_in.filter(|one| one.is_stand_in()) {
-                None if runs => "only one control plane knows these proxies; convert new ones, and run `ursactl move announce`",
-                Some(one) if runs && !one.is_ready() => "these proxies are still withdrawn; run `ursactl move announce`",
+                None if runs => "only one control plane knows these proxies; convert new ones, and run `ursactl migrate announce`",
+                Some(one) if runs && !one.is_ready() => "these proxies are still withdrawn; run `ursactl migrate announce`",
                 Some(one) if !runs && one.is_ready() && !one.networking().inbound.is_empty() => {
                     "these proxies are down, but their stand-ins get calls; start them, or delete the stand-ins"
                 }

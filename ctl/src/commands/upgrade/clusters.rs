@@ -176,7 +176,11 @@ impl UpgradeClustersArgs {
                     true => notes_for(&mut client, &mesh, from, false)? + "\n",
                     false => String::new(),
                 };
-                format!("{}\n{}{notes}", mesh.versions(), stored::report(&mut client, false)?)
+                format!(
+                    "{}\n{}{notes}",
+                    mesh.versions(),
+                    stored::StoredResourceValidation::run(&mut client)?.report(false)
+                )
             }
             // An earlier run may have left the nodes restarting, or with values that only this run can correct.
             Err(error) if global.is_some_and(|global| global.version == VERSION) => {

@@ -10,49 +10,70 @@ use crate::validation::violations;
 /// Maximum number of violations that are shown without `--all`.
 const MAX_SHOWN: usize = 50;
 
-/// Names the stored resources that this version would refuse as new writes, and the kinds that the user may not read.
-pub(super) fn report(client: &mut BlockingClient, shows_all: bool) -> Result<String> {
-    let (mut found, mut denied) = (Vec::new(), Vec::new());
-    for &kind in ALL
-        .iter()
-        .filter(|kind| !kind.descriptor().internal && !kind.descriptor().read_only)
-    {
-        let resources = match list(client, &format!("/{}", kind.descriptor().path)) {
-            Err(error) if error.exit() == FailureExitCode::Denied => {
-                denied.push(kind.name());
-                continue;
-            }
-            listed => listed?,
-        };
-        // Nobody applies a generated resource.
-        for resource in resources.iter().filter(|resource| label(resource, MANAGED_BY).is_empty()) {
-            let path = format!("{}/{}", meta(resource).mesh, display_name(resource));
-            let title = match (path.trim_start_matches('/'), label(resource, ZONE)) {
-                (path, "") => format!("{kind} {path}"),
-                (path, zone) => format!("{kind} {path} in zone {zone}"),
+/// The result of validating the stored resources.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct StoredResourceValidation {
+    /// What this version would refuse in a new write, each with its resource.
+    violations: Vec<String>,
+    /// The kinds that the user may not read.
+    unread_types: Vec<&'static str>,
+}
+
+impl StoredResourceValidation {
+    /// Reads and validates all resources that users write.
+    pub(super) fn run(client: &mut BlockingClient) -> Result<Self> {
+        let (mut found, mut denied) = (Vec::new(), Vec::new());
+        for &kind in ALL
+            .iter()
+            .filter(|kind| !kind.descriptor().internal && !kind.descriptor().read_only)
+        {
+            let resources = match list(client, &format!("/{}", kind.descriptor().path)) {
+                Err(error) if error.exit() == FailureExitCode::Denied => {
+                    denied.push(kind.name());
+                    continue;
+                }
+                listed => listed?,
             };
-            found.extend(
-                violations(kind, resource)
-                    .0
-                    .iter()
-                    .map(|one| format!("{title}: {}: {}", one.field, one.reason)),
-            );
+            // Nobody applies a generated resource.
+            for resource in resources.iter().filter(|resource| label(resource, MANAGED_BY).is_empty()) {
+                let path = format!("{}/{}", meta(resource).mesh, display_name(resource));
+                let title = match (path.trim_start_matches('/'), label(resource, ZONE)) {
+                    (path, "") => format!("{kind} {path}"),
+                    (path, zone) => format!("{kind} {path} in zone {zone}"),
+                };
+                found.extend(
+                    violations(kind, resource)
+                        .0
+                        .iter()
+                        .map(|one| format!("{title}: {}: {}", one.field, one.reason)),
+                );
+            }
         }
+        Ok(Self {
+            violations: found,
+            unread_types: denied,
+        })
     }
-    let mut out = match found.is_empty() {
-        true => "No stored resource was found that fails this version's validation.\n".to_owned(),
-        false => hanging(
-            "",
-            "These stored resources fail this version's validation. You can apply them unchanged, but must correct them to change or recreate them:",
-        ),
-    };
-    let shown = if shows_all { found.len() } else { MAX_SHOWN };
-    out.extend(found.iter().take(shown).map(|text| hanging("  - ", text)));
-    if found.len() > shown {
-        out += &format!("  --all shows {} more.\n", found.len() - shown);
+
+    /// Formats the result.
+    pub(super) fn report(&self, shows_all: bool) -> String {
+        let (found, denied) = (&self.violations, &self.unread_types);
+        let mut out = match found.is_empty() {
+            true => "No stored resource was found that fails this version's validation.\n".to_owned(),
+            false => hanging(
+                "",
+                "These stored resources fail this version's validation. You can apply them unchanged, but must correct them to change or recreate them:",
+            ),
+        };
+        let shown = if shows_all { found.len() } else { MAX_SHOWN };
+        out.extend(found.iter().take(shown).map(|text| hanging("  - ", text)));
+        if found.len() > shown {
+            out += &format!("  --all shows {} more.\n", found.len() - shown);
+        }
+        if !denied.is_empty() {
+            out += &hanging("", &format!("Not validated, because you may not read them: {}.", denied.join(", ")));
+        }
+        out + "\n"
     }
-    if !denied.is_empty() {
-        out += &hanging("", &format!("Not validated, because you may not read them: {}.", denied.join(", ")));
-    }
-    Ok(out + "\n")
 }

@@ -1,4 +1,4 @@
-//! Refuses the files of `ursactl migrate` after `ursactl move identities` has given their mesh new SPIFFE IDs. Their permissions would
+//! Refuses the files of `ursactl migrate` after `ursactl migrate identities` has given their mesh new SPIFFE IDs. Their permissions would
 //! match no caller, and their MeshTrust would let Kuma's CA in again.
 
 use serde_json::Value;
@@ -7,7 +7,7 @@ use ursa_state::StoreView;
 
 use super::ResourceToValidate;
 
-/// The name of the MeshIdentity that `ursactl move identities` creates. It issues the certificates once it selects by the mesh's label.
+/// The name of the MeshIdentity that `ursactl migrate identities` creates. It issues the certificates once it selects by the mesh's label.
 pub const IDENTITY: &str = "ursa";
 /// The way out for a user whose files are outdated.
 pub const ADVICE: &str = "Replace the files of `ursactl migrate` with the stored resources: see step 5 of docs/guides/migrate-from-kuma.md";

@@ -12,7 +12,7 @@ use crate::{
     listed,
 };
 
-const OFFLINE_ADVICE: &str = "`ursactl proxies` says why, `ursactl describe proxy NAME` what happened";
+const OFFLINE_ADVICE: &str = "`ursactl get proxies` says why, `ursactl describe proxy NAME` what happened";
 
 /// The mesh of a workload, its name, and whether it is a zone ingress.
 pub type WorkloadKey = (String, CallingWorkload, bool);
@@ -97,7 +97,9 @@ impl WorkloadHealthIndex {
         found.retain(|finding| self.cut_off.is_empty() || finding.verdict > CheckStatus::Ok);
         if self.stand_ins > 0 {
             let message = format!("Proxies that still belong to Kuma, and obey only its policies: {}", self.stand_ins);
-            found.push(CheckFinding::new(CheckStatus::Warning, message, "`ursactl move status` lists them").code(FindingCode::Connections));
+            found.push(
+                CheckFinding::new(CheckStatus::Warning, message, "`ursactl migrate status` lists them").code(FindingCode::Connections),
+            );
         }
         self.cut_off_zones().chain(found).collect()
     }
@@ -133,13 +135,13 @@ pub fn connections<'a>(workloads: impl IntoIterator<Item = &'a [NamedHealth]>) -
                     FindingCode::ProxiesBehind,
                     CheckStatus::Failed,
                     "do not run their newest configuration",
-                    "`ursactl proxies` says why. Roll back a change that they refuse; restart a proxy that does not answer",
+                    "`ursactl get proxies` says why. Roll back a change that they refuse; restart a proxy that does not answer",
                 ),
                 HealthState::Degraded | HealthState::Failing => (
                     FindingCode::Connections,
                     CheckStatus::Warning,
                     "are degraded",
-                    "`ursactl proxies` says why",
+                    "`ursactl get proxies` says why",
                 ),
                 HealthState::Unknown if proxy.health.may_reconnect => (
                     FindingCode::Connections,

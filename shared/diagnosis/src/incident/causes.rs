@@ -28,7 +28,7 @@ pub(super) fn advice(incident: &TrafficIncident) -> String {
     // The called sidecar answers so if the application does not.
     let is_unavailable = |reason| matches!(reason, Reason::Status(503) | Reason::GrpcStatus(14) | Reason::Closed);
     if incident.alarm.what == AlarmKind::Slow {
-        format!("`ursactl top {service} --by path` shows the slow requests")
+        format!("`ursactl traffic {service} --by path` shows the slow requests")
     } else if incident.is_mostly(|reason| matches!(reason, Reason::Abandoned | Reason::Stalled | Reason::Timeout)) {
         "Read its log, and see what it waits for, such as a lock or its disk".to_owned()
     } else if incident.is_mostly(|reason| is_unavailable(reason) || reason.is_undelivered()) {

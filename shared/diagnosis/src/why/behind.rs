@@ -82,7 +82,7 @@ fn lagging<'p>(
         message += &format!(". Also behind: {others}");
     }
     let advice = format!(
-        "`ursactl inspect proxy {} --type config-dump` shows what its Envoy runs",
+        "`ursactl describe proxy {} --type config-dump` shows what its Envoy runs",
         first.name()
     );
     Some(CallFinding::unknown(CallStep::Configuration, message, advice))

@@ -19,7 +19,7 @@ use crate::hidden_zones::{self, HiddenZone};
 /// has already loaded the service, or that it will load the service at the first call.
 pub fn add_loading(steps: &mut [CallFinding], ends: &CallProxyPair, loaded: &LoadedServices) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
-    let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
+    let text = match loaded.all().find(|item| Ok(&item.kri) == service.as_ref()) {
         Some(item) => format!("; its proxy has the service, because {}", item.cause.text()),
         None => "; its proxy gets the service at the first call, which needs the zone's control plane".to_owned(),
     };
@@ -41,7 +41,7 @@ pub(super) fn outbound(state: &MeshDiagnosisState<'_>, caller: &Arc<ParsedResour
         return CallFinding::unknown(
             CallStep::Outbound,
             message,
-            format!("`ursactl inspect proxy {name}` shows its routes"),
+            format!("`ursactl describe proxy {name} --type policies` shows its routes"),
         );
     }
     let namespace = caller.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();

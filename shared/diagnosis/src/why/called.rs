@@ -227,7 +227,7 @@ fn connected(state: &MeshDiagnosisState<'_>, target: &Target<'_>, offline: &[Con
         ([], _) if present.iter().any(|(_, connection)| *connection == Connection::AtKuma) => CallFinding::unknown(
             CallStep::Proxies,
             format!("Proxies of {title} still belong to Kuma, so Kuma's permissions decide about the calls to them"),
-            "`ursactl move status` lists them",
+            "`ursactl migrate status` lists them",
         ),
         ([], [(one, _)]) => CallFinding::ok(
             CallStep::Proxies,

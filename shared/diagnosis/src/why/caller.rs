@@ -132,7 +132,7 @@ fn missing(state: &MeshDiagnosisState<'_>, name: &str) -> CallFinding {
     let advice = match nearest(name, &known) {
         Some(near) => format!("Did you mean {near}?"),
         None if known.is_empty() => "No proxy of this mesh is known here; `ursactl events --warnings` says if one was refused".to_owned(),
-        None => format!("There are {}; `ursactl proxies` lists all", listed(known.into_iter())),
+        None => format!("There are {}; `ursactl get proxies` lists all", listed(known.into_iter())),
     };
     CallFinding::failed(
         CallStep::Caller,

@@ -61,7 +61,7 @@ const AT_CALLED: [Counter; 3] = [
     (
         "rbac.denied",
         "calls that no permission allowed, of any caller",
-        "`ursactl inspect proxy NAME` shows who may call it",
+        "`ursactl describe proxy NAME --type policies` shows who may call it",
     ),
     (
         "upstream_cx_connect_fail",

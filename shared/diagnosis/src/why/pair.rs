@@ -136,7 +136,7 @@ fn zones(state: &MeshDiagnosisState<'_>, named: Option<&str>) -> Result<BTreeSet
         Some(zone) if all.contains(zone) => Ok([zone.to_owned()].into()),
         Some(zone) => Err(format!(
             "there is no zone {zone:?} here. {}",
-            guess(zone, &all, "`ursactl zones` lists them")
+            guess(zone, &all, "`ursactl zone list` lists them")
         )),
     }
 }
@@ -276,7 +276,7 @@ impl CallerServicePair {
             if !self.not_running {
                 known.remove(&name);
                 let advice = match state.catalog.role == ControlPlaneRole::Global {
-                    true => "`ursactl proxies` lists those that do.",
+                    true => "`ursactl get proxies` lists those that do.",
                     false => "Only the global control plane knows the callers of other zones.",
                 };
                 let advice = guess(&name, &known, advice);

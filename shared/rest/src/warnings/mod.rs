@@ -116,7 +116,7 @@ fn about_excluded_zones(resource: &Resource, catalog: &ResourceCatalog) -> Vec<S
         .filter_map(Value::as_str)
         .collect();
     let exists = |zone: &str| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| catalog.get(&key).is_some());
-    let warning = |zone| format!("AnyExcept excludes the zone {zone:?}, which does not exist: `ursactl zones` lists the zones");
+    let warning = |zone| format!("AnyExcept excludes the zone {zone:?}, which does not exist: `ursactl zone list` lists the zones");
     excluded
         .into_iter()
         .filter(|zone| !exists(zone))

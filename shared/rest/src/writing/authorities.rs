@@ -152,7 +152,7 @@ async fn rotate(call: RequestContext, body: TypedBody<Request>) -> HandlerResult
         return Err(Error::invalid_field(
             TITLE,
             "without",
-            format!("there is no zone {zone:?}; `ursactl zones` lists them"),
+            format!("there is no zone {zone:?}; `ursactl zone list` lists them"),
         ));
     }
     let mut rotation = running.unwrap_or_else(|| CaRotation {
