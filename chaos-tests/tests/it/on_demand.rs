@@ -70,7 +70,8 @@ impl Web {
         let path = format!("/meshes/default/dataplanes/{}/_destinations", self.name());
         let answer = mesh.clouds.zone("east").unwrap().get(&path).await.unwrap_or_default();
         let text = |item: &Value| Some(format!("{} {}", item["kri"].as_str()?.split('_').nth(5)?, item["cause"].as_str()?));
-        items(&answer, "items").iter().filter_map(text).collect()
+        let lists = ["items", "widelyPermitted"].map(|list| items(&answer, list));
+        lists.iter().flat_map(|list| list.iter()).filter_map(text).collect()
     }
 
     async fn expect_services(self, mesh: &OutageMesh, expected: &[&str]) {
@@ -274,7 +275,7 @@ async fn called_destinations_are_remembered_and_work_during_zone_outage() {
 async fn first_call_in_a_small_mesh_works_during_zone_outage() {
     let Some(mut mesh) = start_small(&["a"]).await else { return };
     let web = Web::start(&mut mesh, 1).await;
-    web.expect_services(&mesh, &["web permitted", "a permitted"]).await;
+    web.expect_services(&mesh, &["web widelyPermitted", "a widelyPermitted"]).await;
     let listeners = async || web.number(&mesh, "total_listeners_active").await;
     wait::for_state("web-1 has the listeners", listeners, |number| *number >= 2 + 4).await;
     web.resolve(&mesh, "a").await.unwrap();

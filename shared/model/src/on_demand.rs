@@ -25,7 +25,18 @@ pub const FIRST_CALL: Duration = Duration::from_secs(15);
 pub struct LoadedServices {
     /// Whether the proxy loads services on demand. If not, it has all services that it may call, and `items` is empty.
     pub on_demand: bool,
+    /// The loaded services, except those of `widelyPermitted`.
     pub items: Vec<LoadedService>,
+    /// The services that the proxy has only because a permission allows a group of callers, or a group of services. Since 0.7.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub widely_permitted: Vec<LoadedService>,
+}
+
+impl LoadedServices {
+    /// Returns the services of both lists.
+    pub fn all(&self) -> impl Iterator<Item = &LoadedService> {
+        self.items.iter().chain(&self.widely_permitted)
+    }
 }
 
 /// A service that a proxy has loaded on demand, with all its ports.
@@ -44,6 +55,7 @@ pub enum ServiceLoadCause {
     Called,
     Remembered,
     Permitted,
+    WidelyPermitted,
     Kept,
 }
 
@@ -54,6 +66,7 @@ impl ServiceLoadCause {
             Self::Called => "the proxy has called it",
             Self::Remembered => "its workload has called it",
             Self::Permitted => "a permission names it as a caller",
+            Self::WidelyPermitted => "a wide permission allows the call",
             Self::Kept => "the proxy loaded it earlier",
         }
     }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use ursa_model::{Kri, Labels, labels, service_labels};
+use ursa_model::{Kri, Labels, labels, on_demand::ServiceLoadCause, service_labels};
 
 use crate::{DestinationIndex, ParsedPolicy, ServiceDestination, destinations::ServiceScope, select::is_shadow};
 
@@ -169,11 +169,16 @@ impl PermittedTargets {
         self.by_id.get(id).into_iter().chain(prefixes)
     }
 
-    /// Returns the services that the caller with the SPIFFE ID `id` gets in advance, and passes each input to `record`.
+    /// Returns the services that the caller with the SPIFFE ID `id` gets in advance with their causes, and passes each input to `record`.
     ///
     /// These are all services that a permission names together with the full ID. Each further group of [`Self::of`] is added as a whole, if
     /// the additions stay within [`MAX_WIDELY_PERMITTED`].
-    pub fn in_advance(&self, id: &str, destinations: &DestinationIndex, mut record: impl FnMut(PermissionLookup<'_>)) -> BTreeSet<Kri> {
+    pub fn in_advance(
+        &self,
+        id: &str,
+        destinations: &DestinationIndex,
+        mut record: impl FnMut(PermissionLookup<'_>),
+    ) -> BTreeMap<Kri, ServiceLoadCause> {
         prefix_keys(id).chain([id]).for_each(|key| record(PermissionLookup::Callers(key)));
         let mut chosen = BTreeSet::new();
         let of_id = [&self.by_id, &self.by_prefix].into_iter().filter_map(|index| index.get(id));
@@ -181,6 +186,7 @@ impl PermittedTargets {
             target.names().for_each(|name| record(PermissionLookup::Name(name)));
             chosen.extend(target.named(destinations).into_iter().map(ServiceDestination::kri));
         }
+        let named = chosen.clone();
         let limit = chosen.len() + MAX_WIDELY_PERMITTED;
         for targets in self.of(id) {
             let mut added = BTreeSet::new();
@@ -205,6 +211,8 @@ impl PermittedTargets {
                 chosen.extend(spanning);
             }
         }
-        chosen
+        let mut causes = BTreeMap::from_iter(chosen.into_iter().map(|kri| (kri, ServiceLoadCause::WidelyPermitted)));
+        causes.extend(named.into_iter().map(|kri| (kri, ServiceLoadCause::Permitted)));
+        causes
     }
 }

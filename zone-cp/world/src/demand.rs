@@ -124,7 +124,7 @@ impl OnDemandDiscoveryState {
                 PermissionLookup::Name(name) => reads.record_lookup(Some(name)),
                 PermissionLookup::Scope(scope) => reads.add(&ConfigDependencyKey::SmallScope(scope.clone().into())),
             });
-        wanted.extend(permitted.into_iter().map(|kri| (kri, ServiceLoadCause::Permitted)));
+        wanted.extend(permitted);
         wanted.extend(self.kept.iter().map(|kri| (kri.clone(), ServiceLoadCause::Kept)));
         for (kri, cause) in wanted {
             if chosen.services.contains_key(&kri) {

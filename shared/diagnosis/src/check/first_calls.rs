@@ -1,13 +1,10 @@
 //! Finds the workloads that may call a service which their sidecars do not get in advance. The first such call needs the zone's control
 //! plane, so it fails in an outage.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Kind, Kri, Resource, ResourceKey, ResourceOrigin,
+    Kind, Resource, ResourceKey, ResourceOrigin,
     kind::{
         dataplane::Dataplane,
         mesh::{self, DESTINATIONS, DestinationsMode},
@@ -110,11 +107,11 @@ fn at_risk(evidence: &IncidentEvidence, mesh: &str) -> BTreeMap<String, String> 
             .first()
             .and_then(|own| identity::spiffe_id(own, zone, proxy).ok())
             .unwrap_or_default();
-        let in_advance: BTreeSet<Kri> = known.in_advance(&id, &destinations, |_| ());
+        let in_advance = known.in_advance(&id, &destinations, |_| ());
         let lacking = all.of(&id).flatten().find_map(|target| {
             let services = || Vec::from_iter(target.services(&destinations).into_iter().map(ServiceDestination::kri));
             let services = by_target.entry(target).or_insert_with(services);
-            services.iter().find(|kri| !in_advance.contains(kri)).cloned()
+            services.iter().find(|kri| !in_advance.contains_key(kri)).cloned()
         });
         found.extend(lacking.map(|kri| (format!("{workload} in {zone}"), crate::evidence::callee(kri).to_string())));
     }

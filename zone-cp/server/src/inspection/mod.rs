@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{error, info};
 use ursa_model::{
     Resource,
-    on_demand::{LoadedService, LoadedServices},
+    on_demand::{LoadedService, LoadedServices, ServiceLoadCause},
 };
 use ursa_questions::{
     question::{
@@ -134,13 +134,16 @@ impl ProxyInspector {
         let served = self.connection(proxy)?.served();
         let served = served.ok_or_else(|| DiagnosticQueryError::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
         let services = served.chosen.iter().flat_map(|chosen| &chosen.services);
-        let items = services.map(|(kri, service)| LoadedService {
+        let all = services.map(|(kri, service)| LoadedService {
             kri: kri.to_string(),
             cause: service.cause,
         });
+        // Clients of 0.6 cannot read the newer cause, so it has a list of its own.
+        let (widely_permitted, items) = all.partition(|service| service.cause == ServiceLoadCause::WidelyPermitted);
         Ok(LoadedServices {
             on_demand: served.chosen.is_some(),
-            items: items.collect(),
+            items,
+            widely_permitted,
         })
     }
 
