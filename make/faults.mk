@@ -18,9 +18,9 @@ together: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: take random ste
 	@exec $(BIN)/chaos together --envoy "$(envoy_bin)" --out $(TARGET)/together $(if $(SEED),--seed $(SEED)) \
 	  $(if $(STEPS),--steps $(STEPS)) $(if $(FIRST),--begin-with $(FIRST)) $(if $(DURATION),--duration $(DURATION))
 
-stress: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: disturb a chain of busy services, with the mesh and without; 25 minutes | DISTURBANCE=burst LAYOUT=one-zone ZONES=down ADAPTIVE=1 OLD=folder
+stress: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: disturb a chain of busy services, with the mesh and without; 25 minutes | DISTURBANCE=burst LAYOUT=one-zone ZONES=down OLD=folder
 	@ulimit -Sn hard; exec $(BIN)/chaos stress --envoy "$(envoy_bin)" --out $(TARGET)/stress $(if $(DISTURBANCE),--disturbance $(DISTURBANCE)) \
-	  $(if $(LAYOUT),--layout $(LAYOUT)) $(if $(ZONES),--zones $(ZONES)) $(if $(filter-out 0,$(ADAPTIVE)),--adaptive) $(if $(OLD),--bin "$(OLD)")
+	  $(if $(LAYOUT),--layout $(LAYOUT)) $(if $(ZONES),--zones $(ZONES)) $(if $(OLD),--bin "$(OLD)")
 
 outages: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: stop applications, machines and proxies while control planes are down; 25 minutes | DOWN=all MODE=silent EVENT=takeover OLD=folder
 	@exec $(BIN)/chaos outages --envoy "$(envoy_bin)" --out $(TARGET)/outages $(if $(DOWN),--down $(DOWN)) \

@@ -18,7 +18,7 @@ test-long: prerequisites envoy ## test: run the tests that take minutes each, wh
 	$(nextest) -E 'not default()'
 
 test-older: prerequisites envoy last-release ## test: run zones and proxies of the last release beside the built programs | OLD=folder has that release's programs
-	export OLDER_PROGRAMS="$(call old_programs,debug)"; $(nextest) clouds::options nightly::lost alarm_lost_by_its_zone_stays_open streams::large_zone
+	export OLDER_PROGRAMS="$(call old_programs,debug)"; $(nextest) clouds::options adaptive::nightly nightly::lost alarm_lost_by_its_zone_stays_open streams::large_zone
 
 RENEWALS := test(/^envoy_life::/)
 renewals: prerequisites envoy ## fault: renew 30-second certificates under traffic for five minutes; no handshake may fail

@@ -65,7 +65,7 @@ async fn calls(callers: &[WorkloadClient]) -> Vec<bool> {
     futures::future::join_all(callers.iter().map(async |caller| caller.call(CallSpec::default()).await.is_ok())).await
 }
 
-/// Returns the state and the revision of a proxy, as `ursactl proxies` shows them.
+/// Returns the state and the revision of a proxy, as `ursactl get proxies` shows them.
 async fn shown(clouds: &TestMesh, proxy: &str) -> (String, u64) {
     let (_, table) = clouds.ursactl(&["proxies"]).await.unwrap();
     let row = table.lines().find(|row| row.starts_with(proxy)).unwrap();

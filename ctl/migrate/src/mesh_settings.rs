@@ -2,7 +2,7 @@
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels,
-    kind::mesh::{POD_PORTS, PORT_PROTOCOLS, TRACE_CONVENTION},
+    kind::mesh::{LOAD_BALANCER, POD_PORTS, PORT_PROTOCOLS, TRACE_CONVENTION},
     kuma_tags,
     read::nearest,
 };
@@ -57,6 +57,7 @@ pub(crate) fn convert(conversion: &mut Conversion<'_>, old: &KumaResource) -> Re
     // Kuma reads no protocol from a port's name.
     mesh.labels.insert(PORT_PROTOCOLS.into(), "declared".into());
     mesh.labels.insert(TRACE_CONVENTION.into(), "kuma".into());
+    mesh.labels.insert(LOAD_BALANCER.into(), "round-robin".into());
     // No permission of Kuma opens a port without a Service. Source: Kuma 2.14, `useStrictInboundPorts` in `pkg/xds/generator`.
     if conversion.mesh.mtls != KumaMtlsMode::Off {
         mesh.labels.insert(POD_PORTS.into(), "services".into());

@@ -307,7 +307,7 @@ fn explain_alone(
     } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
         let advice = format!(
             "Restart it; `ursactl describe proxy {instance}` shows its state. {}",
-            instances::remedy(incident)
+            instances::remedy(incident, evidence)
         );
         incident.explain(IncidentCauseKind::Instance, &format!("only the instance {instance} fails"), advice);
     } else if incident.alarm.what == AlarmKind::Slow {
@@ -317,7 +317,7 @@ fn explain_alone(
             reason,
             format!(
                 "Look at the load of the service, and at what it calls. If only one instance is slow, callers avoid it with {}",
-                instances::ADAPTIVE
+                instances::adaptive_round_robin(incident, evidence)
             ),
         );
     } else if is_denied || incident.is_mostly(Reason::is_undelivered) || incident.alarm.symptoms().is_none() {

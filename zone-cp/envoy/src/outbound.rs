@@ -309,6 +309,9 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     };
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
+    if builder.mesh.balances_adaptively {
+        policy::load_balancing::adapt_by_default(backend, &mut cluster);
+    }
     policy::load_balancing::drop_unusable_adaptation(&mut cluster, !builder.lacks_route_filters);
     own_zone::set_pings(&mut cluster);
     own_zone::let_tcp_readers_pause(builder.matched, backend, &mut cluster);

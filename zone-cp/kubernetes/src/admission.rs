@@ -29,7 +29,7 @@ use ursa_backend::validation::earlier::StoredResourceVersion;
 use ursa_model::labels::table::{self, LabelOrAnnotation};
 use ursa_model::{
     FieldViolations, Kind, ResourceOrigin,
-    kind::mesh::{BY_NAME, GUARDS, PORT_PROTOCOLS, TOKEN_BINDING, TRACE_CONVENTION},
+    kind::mesh::{ADAPTIVE, BY_NAME, GUARDS, LOAD_BALANCER, PORT_PROTOCOLS, TOKEN_BINDING, TRACE_CONVENTION},
     labels, role,
 };
 
@@ -183,7 +183,7 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
 }
 
 /// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them. A new Mesh
-/// also gets the labels that protect it, as it does in the REST API. A Mesh that is replaced keeps its protocols.
+/// also gets the labels that protect it, as it does in the REST API. A Mesh that is replaced keeps its balancer, protocols and traces.
 fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
     let (kind, object): (Kind, _) = (request.kind.kind.parse().ok()?, request.object.as_ref()?);
     let put = objects::read(kind, object, place).ok()??.put;
@@ -198,7 +198,7 @@ fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
         .old_object
         .as_ref()
         .filter(|_| kind == Kind::Mesh && !objects::is_copy(kind, object, place));
-    for (key, initial) in [(PORT_PROTOCOLS, BY_NAME), (TRACE_CONVENTION, "ursa")] {
+    for (key, initial) in [(LOAD_BALANCER, ADAPTIVE), (PORT_PROTOCOLS, BY_NAME), (TRACE_CONVENTION, "ursa")] {
         let stored = stored.and_then(|old| old.metadata.labels.as_ref()?.get(key));
         if let Some(value) = stored.map(String::as_str).or(is_new_mesh.then_some(initial)) {
             all.entry(key.to_owned()).or_insert_with(|| value.to_owned());

@@ -3,7 +3,9 @@
 use envoy_types::pb::envoy::config::cluster::v3::cluster::LbPolicy;
 use serde_json::{Value, json};
 use ursa_model::{
-    Kind, labels,
+    Kind,
+    kind::mesh::{ADAPTIVE, LOAD_BALANCER},
+    labels,
     service_labels::{CALLS_NOT_READY, NOT_READY, SESSION_AFFINITY},
 };
 use ursa_zone_envoy::plan::{cluster::HttpVersion, endpoint::PLAIN_TEXT};
@@ -101,4 +103,21 @@ fn affinity_hashes_the_caller_unless_a_policy_chooses_the_algorithm() {
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"loadBalancer": {"type": "Random"}}}]);
     zone.put_policy(Kind::MeshLoadBalancingStrategy, "own", json!({"to": to}));
     assert_eq!(cluster(&mut zone).lb_policy(), LbPolicy::Random);
+}
+
+#[test]
+fn adaptive_default_of_a_mesh_ranks_below_affinity_and_policies() {
+    let mut zone = zone([WELL, WELL]);
+    set_plain(&mut zone, &[]);
+    let is_adaptive = |zone: &mut ZoneFixture| cluster(zone).load_balancing_policy.is_some();
+    assert!(!is_adaptive(&mut zone));
+    zone.put_at(Kind::Mesh, "", MESH, label_map([(LOAD_BALANCER, ADAPTIVE)]), json!({}), None);
+    assert!(is_adaptive(&mut zone));
+
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"loadBalancer": {"type": "RoundRobin"}}}]);
+    zone.put_policy(Kind::MeshLoadBalancingStrategy, "own", json!({"to": to}));
+    assert!(!is_adaptive(&mut zone));
+    zone.delete(Kind::MeshLoadBalancingStrategy, "own");
+    add_labels(&mut zone, Kind::MeshService, "backend", label_map([(SESSION_AFFINITY, "ClientIP")]));
+    assert!(!is_adaptive(&mut zone) && cluster(&mut zone).lb_policy() == LbPolicy::RingHash);
 }

@@ -8,7 +8,9 @@ use ursa_model::{
     Kind, Resource, ResourceKey, ResourceOrigin, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, binds_labels, closes_guards, is_closed, traces_as_kuma},
+        mesh::{
+            DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, balances_adaptively, binds_labels, closes_guards, is_closed, traces_as_kuma,
+        },
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -156,6 +158,7 @@ impl ZoneSnapshot {
                 closes_guards(&mesh.labels),
                 binds_labels(&mesh.labels),
                 traces_as_kuma(&mesh.labels),
+                balances_adaptively(&mesh.labels),
             );
             let settings_of = |mesh: &MeshSnapshot| {
                 (
@@ -164,6 +167,7 @@ impl ZoneSnapshot {
                     mesh.closes_guards,
                     mesh.binds_labels,
                     mesh.traces_as_kuma,
+                    mesh.balances_adaptively,
                 )
             };
             let has_same_labels = |old: &MeshSnapshot| settings_of(old) == settings && old.is_on_demand == is_on_demand;
@@ -183,6 +187,7 @@ impl ZoneSnapshot {
                             next.closes_guards,
                             next.binds_labels,
                             next.traces_as_kuma,
+                            next.balances_adaptively,
                         ) = settings;
                         found.topics.insert(ConfigDependencyKey::Everything);
                     }

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
-use ursa_harness::clouds::proxies::{PORTS, adaptive_round_robin, resource};
+use ursa_harness::clouds::proxies::{PORTS, resource};
 use ursa_harness::clouds::{TestMesh, until};
 use ursa_test_kit::links::NetworkLinkProfile;
 use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
@@ -109,16 +109,16 @@ pub(super) fn call() -> CallSpec {
 }
 
 impl Chains {
-    /// Starts a new mesh whose only policies are an identity, a permission, the request timeout and, with `is_adaptive`, that balancer.
+    /// Starts a new mesh whose only policies are an identity, a permission and the request timeout.
     /// Waits until all instances get calls.
-    pub(super) async fn start(paths: TestMeshPaths, layout: Layout, is_adaptive: bool) -> anyhow::Result<Self> {
+    pub(super) async fn start(paths: TestMeshPaths, layout: Layout) -> anyhow::Result<Self> {
         let mut clouds = Box::pin(
             MeshBuilder::new(paths)
                 .distance(NetworkLinkProfile::new(Duration::from_millis(4)))
                 .start(),
         )
         .await?;
-        for resource in resources(layout).into_iter().chain(is_adaptive.then(adaptive_round_robin)) {
+        for resource in resources(layout) {
             clouds.node(1)?.put(resource).await?;
         }
         for (number, zone) in (1..).zip(["east", "west"]).filter(|_| layout != Layout::OneZone) {

@@ -34,9 +34,6 @@ pub struct StressOptions {
     /// Whether the zone control planes run during a disturbance [default: both in turn]
     #[arg(long, value_delimiter = ',')]
     zones: Vec<Zones>,
-    /// Use adaptive round robin in place of the default
-    #[arg(long)]
-    adaptive: bool,
     /// The Envoy binary
     #[arg(long, env = "ENVOY_BIN", value_name = "PATH")]
     envoy: PathBuf,
@@ -70,7 +67,7 @@ pub fn run(options: &StressOptions, bin: &Path) -> anyhow::Result<bool> {
                         data: data.clone(),
                     };
                     // Each trial has a new mesh, so that no ejection or queue of an earlier one counts.
-                    let verdicts = match Box::pin(Chains::start(paths, *layout, options.adaptive)).await {
+                    let verdicts = match Box::pin(Chains::start(paths, *layout)).await {
                         Ok(mut chains) => Box::pin(disturbance.judge(&mut chains, *zones)).await,
                         Err(error) => Err(error),
                     };

@@ -45,17 +45,6 @@ pub fn identity() -> Value {
     resource("MeshIdentity", "identity", spec)
 }
 
-/// Builds the policy that turns on adaptive round robin for the whole mesh.
-#[must_use]
-pub fn adaptive_round_robin() -> Value {
-    let default = json!({"loadBalancer": {"type": "RoundRobin", "roundRobin": {"adaptive": true}}});
-    resource(
-        "MeshLoadBalancingStrategy",
-        "adaptive",
-        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": default}]}),
-    )
-}
-
 impl TestMesh {
     /// Starts the frontend, and the zones `east` and `west` unless they run. Also creates a MeshIdentity, a MeshTrafficPermission that
     /// allows calls from `east`, and the backend's MeshMultiZoneService. The global control plane must be running.

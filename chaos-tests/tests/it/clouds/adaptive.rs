@@ -3,35 +3,42 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use axum::http::Method;
 use futures::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
-use ursa_harness::builder::port;
+use ursa_harness::builder::{MeshComponent, port};
 use ursa_harness::client::{HttpTarget, TestHttpClient, TimedResponse};
-use ursa_harness::clouds::proxies::{BackendDestination, adaptive_round_robin, resource};
+use ursa_harness::clouds::proxies::{BackendDestination, resource};
 use ursa_harness::clouds::{TestMesh, until};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{CallSpec, Code, ObservedCall, ServerFault, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
-/// Starts a mesh with adaptive round robin, and one instance of the backend in each of `zones`. The frontend is in zone east.
+/// Starts a new mesh with one instance of the backend in each of `zones`. The frontend is in zone east.
 async fn mesh(data: &tempfile::TempDir, zones: &[&str]) -> Option<(TestMesh, Vec<Vec<WorkloadServer>>)> {
     let mut mesh = super::clouds(data, 1)?;
     mesh.start_global(port::KDS).await.unwrap();
+    start_zones(&mut mesh).await;
+    mesh.start_ingress(1, port::INGRESS).await.unwrap();
+    let backends = start_backends(&mut mesh, zones).await;
+    Some((mesh, backends))
+}
+
+/// Spreads the backend's calls over all zones, and starts the zones and the frontend.
+async fn start_zones(mesh: &mut TestMesh) {
     let everywhere = json!({"kind": "MeshMultiZoneService", "labels": {"kuma.io/display-name": "backend"}});
     let to = json!([{"targetRef": everywhere, "default": {"localityAwareness": {"disabled": true}}}]);
-    for policy in [
-        adaptive_round_robin(),
-        resource("MeshLoadBalancingStrategy", "all-zones", json!({"to": to})),
-    ] {
-        mesh.node(1).unwrap().put(policy).await.unwrap();
-    }
+    let policy = resource("MeshLoadBalancingStrategy", "all-zones", json!({"to": to}));
+    mesh.node(1).unwrap().put(policy).await.unwrap();
     mesh.start_zones().await.unwrap();
-    mesh.start_ingress(1, port::INGRESS).await.unwrap();
+}
+
+async fn start_backends(mesh: &mut TestMesh, zones: &[&str]) -> Vec<Vec<WorkloadServer>> {
     let mut backends = Vec::new();
     for (number, zone) in (1..).zip(zones) {
         backends.push(mesh.start_backend_in(zone, number).await.unwrap());
     }
-    Some((mesh, backends))
+    backends
 }
 
 /// Makes 120 calls in about half a second.
@@ -129,6 +136,14 @@ async fn adaptive_round_robin_avoids_a_slow_instance_but_keeps_the_share_of_a_sl
 
     let response = get(&mesh, BackendDestination::AllZones).await;
     assert!(response.status.is_success() && !response.headers.contains_key("endpoint-load-metrics"));
+
+    let plain = json!({"type": "Mesh", "name": "default", "labels": {"ursa.io/load-balancer": "round-robin"}});
+    mesh.node(1)
+        .unwrap()
+        .call(Method::PUT, "/meshes/default", Some(plain))
+        .await
+        .unwrap();
+    wait_for_share(&caller, "backend-1", 27..=33).await;
 }
 
 #[tokio::test]
@@ -162,4 +177,48 @@ async fn application_cannot_forge_its_weight() {
         last.truncate(40);
     }
     assert!(last.iter().filter(|body| *body == "2").count() >= 4, "{last:?}");
+}
+
+/// `OLDER_PROGRAMS` names the folder of an older version, which the proxies of the hidden zone then run.
+#[tokio::test]
+async fn nightly_adaptive_round_robin_works_through_a_relay_and_during_a_drain() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut builder) = super::builder(&data) else { return };
+    if let Some(older) = std::env::var_os("OLDER_PROGRAMS") {
+        builder = builder.older(MeshComponent::proxies("west"), older);
+    }
+    let mut mesh = builder.hidden_zone("west", "hub").start().await.unwrap();
+    start_zones(&mut mesh).await;
+    mesh.start_ingress_in("hub", 1, &[]).await.unwrap();
+    mesh.start_ingress_in("west", 2, &[]).await.unwrap();
+    let backends = start_backends(&mut mesh, &["west", "west", "west", "east"]).await;
+    work(&backends);
+    let caller = caller(&mesh, BackendDestination::AllZones, WorkloadProtocol::Http1).await;
+    let is_even = |shares: &BTreeMap<String, usize>| shares.len() == 4 && shares.values().all(|calls| (27..=33).contains(calls));
+    wait::for_state("all instances take turns", async || shares(&caller).await, is_even).await;
+
+    backends[0][0].fail(ServerFault::Status(500));
+    let is_avoided = |shares: &BTreeMap<String, usize>, others: &[&str]| {
+        let answered: usize = others.iter().filter_map(|name| shares.get(*name)).sum();
+        answered >= 117
+    };
+    let healthy = ["backend-2", "backend-3", "backend-4"];
+    wait::for_state(
+        "backend-1 is avoided",
+        async || shares(&caller).await,
+        |shares| is_avoided(shares, &healthy),
+    )
+    .await;
+
+    let drain = async |command| mesh.ursactl(&["zone", command, "east", "--now", "--force"]).await.unwrap();
+    assert!(drain("drain").await.0);
+    let is_drained = |shares: &BTreeMap<String, usize>| !shares.contains_key("backend-4") && is_avoided(shares, &healthy);
+    wait::for_state(
+        "only the healthy instances of west answer",
+        async || shares(&caller).await,
+        is_drained,
+    )
+    .await;
+    assert!(drain("undrain").await.0);
+    wait_for_share(&caller, "backend-4", 27..=33).await;
 }

@@ -29,10 +29,15 @@ pub const PORT_PROTOCOLS: &str = "ursa.io/port-protocols";
 pub const BY_NAME: &str = "by-name";
 /// Label of a Mesh: `ursa`, which a new Mesh gets, or `kuma`. See [`traces_as_kuma`].
 pub const TRACE_CONVENTION: &str = "ursa.io/trace-convention";
+/// Label of a Mesh: `adaptive`, which a new Mesh gets, or `round-robin`. See [`balances_adaptively`].
+pub const LOAD_BALANCER: &str = "ursa.io/load-balancer";
+/// The value of [`LOAD_BALANCER`] for adaptive round robin.
+pub const ADAPTIVE: &str = "adaptive";
 /// The labels that a new Mesh gets if it is written without them, with their values.
-pub const INITIAL_LABELS: [(&str, &str); 5] = [
+pub const INITIAL_LABELS: [(&str, &str); 6] = [
     (DESTINATIONS, DestinationsMode::ON_DEMAND),
     (GUARDS, "closed"),
+    (LOAD_BALANCER, ADAPTIVE),
     (PORT_PROTOCOLS, BY_NAME),
     (TOKEN_BINDING, "strict"),
     (TRACE_CONVENTION, "ursa"),
@@ -75,6 +80,12 @@ pub fn reads_port_names(labels: &Labels) -> bool {
 /// without the label [`TRACE_CONVENTION`].
 pub fn traces_as_kuma(labels: &Labels) -> bool {
     labels.get(TRACE_CONVENTION).is_none_or(|value| value != "ursa")
+}
+
+/// Whether HTTP and gRPC calls use adaptive round robin where no policy chooses a balancer. In a Mesh without the label [`LOAD_BALANCER`],
+/// they do not.
+pub fn balances_adaptively(labels: &Labels) -> bool {
+    labels.get(LOAD_BALANCER).is_some_and(|value| value == ADAPTIVE)
 }
 
 /// Returns `WORKLOAD.NAMESPACE` from the labels of a Pod's Dataplane, which is its name in traces unless [`traces_as_kuma`] holds.

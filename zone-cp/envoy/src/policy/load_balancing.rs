@@ -32,10 +32,8 @@ impl Effect for LoadBalancing {
 
     fn cluster(&self, rules: &OutboundResourceRules, to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
-        // Only HTTP has responses to judge. The egresses of an external service say nothing about its servers.
-        let can_adapt = to.port.is_http_like() && to.destination.outside().is_none() && !has_affinity(to);
         let balancer = conf.load_balancer.as_ref().map(BalancerPlan::of);
-        cluster.balancer = balancer.filter(|balancer| can_adapt || *balancer != BalancerPlan::Adaptive);
+        cluster.balancer = balancer.filter(|balancer| can_adapt(to) || *balancer != BalancerPlan::Adaptive);
         // Do not use locality weights for an external service. Neither its servers nor the zone egresses have labels that could be compared
         // with the caller's.
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
@@ -56,6 +54,19 @@ impl Effect for LoadBalancing {
         for forward in way.routes().filter_map(|(_, route)| forward(route)) {
             self.route(rules, to, None, forward);
         }
+    }
+}
+
+/// Whether adaptive round robin suits a port. Only HTTP has responses to judge, and the egresses of an external service say nothing about
+/// its servers.
+fn can_adapt(to: &DestinationPort<'_>) -> bool {
+    to.port.is_http_like() && to.destination.outside().is_none() && !has_affinity(to)
+}
+
+/// Gives a cluster adaptive round robin, unless a policy has chosen its balancer. Call it after all policies are applied.
+pub(crate) fn adapt_by_default(to: &DestinationPort<'_>, cluster: &mut ClusterPlan) {
+    if can_adapt(to) {
+        cluster.balancer.get_or_insert(BalancerPlan::Adaptive);
     }
 }
 

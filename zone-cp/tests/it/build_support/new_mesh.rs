@@ -1,9 +1,13 @@
-//! Two zones with the policies of a new mesh, and real Envoys. East has the caller `frontend-1`, and west has an ingress.
+//! Two zones with the policies and the balancer of a new mesh, and real Envoys. East has the caller `frontend-1`, and west has an ingress.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, labels};
+use ursa_model::{
+    Kind,
+    kind::mesh::{ADAPTIVE, LOAD_BALANCER},
+    labels,
+};
 use ursa_policy::defaults::initial_policies;
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::ProxyConfigEncoder;
@@ -45,6 +49,14 @@ impl NewMeshFixture {
         let selector = json!({"meshService": {"matchLabels": {labels::DISPLAY_NAME: "backend"}}});
         for (zone, _) in &mut it.zones {
             zone.delete(Kind::Dataplane, "backend-1");
+            zone.put_at(
+                Kind::Mesh,
+                "",
+                MESH,
+                [(LOAD_BALANCER.into(), ADAPTIVE.into())].into(),
+                json!({}),
+                None,
+            );
             for (kind, name, spec) in initial_policies(MESH, &[]) {
                 zone.put_policy(kind, &name, spec);
             }
