@@ -3,7 +3,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
@@ -137,12 +136,7 @@ async fn adaptive_round_robin_avoids_a_slow_instance_but_keeps_the_share_of_a_sl
     let response = get(&mesh, BackendDestination::AllZones).await;
     assert!(response.status.is_success() && !response.headers.contains_key("endpoint-load-metrics"));
 
-    let plain = json!({"type": "Mesh", "name": "default", "labels": {"ursa.io/load-balancer": "round-robin"}});
-    mesh.node(1)
-        .unwrap()
-        .call(Method::PUT, "/meshes/default", Some(plain))
-        .await
-        .unwrap();
+    super::use_round_robin(&mesh).await;
     wait_for_share(&caller, "backend-1", 27..=33).await;
 }
 

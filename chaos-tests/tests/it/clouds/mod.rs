@@ -12,8 +12,11 @@ mod zone_checks;
 
 use std::time::Duration;
 
+use axum::http::Method;
+use serde_json::json;
 use ursa_harness::builder::{MeshBuilder, TestMeshPaths};
 use ursa_harness::clouds::TestMesh;
+use ursa_model::kind::mesh::LOAD_BALANCER;
 use ursa_test_kit::links::NetworkLinkProfile;
 
 pub fn link(round_trip_ms: u64) -> NetworkLinkProfile {
@@ -34,4 +37,14 @@ pub fn builder(data: &tempfile::TempDir) -> Option<MeshBuilder> {
         data: data.path().to_owned(),
     };
     Some(MeshBuilder::new(paths))
+}
+
+/// Replaces the adaptive balancer of a new mesh by plain round robin.
+pub async fn use_round_robin(mesh: &TestMesh) {
+    let plain = json!({"type": "Mesh", "name": "default", "labels": {LOAD_BALANCER: "round-robin"}});
+    mesh.node(1)
+        .unwrap()
+        .call(Method::PUT, "/meshes/default", Some(plain))
+        .await
+        .unwrap();
 }

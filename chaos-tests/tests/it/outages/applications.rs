@@ -34,6 +34,7 @@ pub fn error(protocol: WorkloadProtocol) -> ServerFault {
 #[tokio::test]
 async fn alarms_name_a_failing_hanging_or_dead_application() {
     let Some(mut mesh) = OutageMesh::start().await else { return };
+    mesh.use_round_robin().await;
     // Store the permissions before their proxy starts, so that no alarm can take them for a recent change.
     protect(&mesh, "guarded", "judge").await;
     let services = [("errors", 3), ("one-errs", 3), ("one-dies", 3)];

@@ -177,6 +177,11 @@ impl OutageMesh {
         })
     }
 
+    /// Gives a failing instance its full share of the calls, as a mesh from before 0.7 does.
+    pub async fn use_round_robin(&self) {
+        crate::clouds::use_round_robin(&self.clouds).await;
+    }
+
     pub fn global(&self) -> NamespacedApiClient {
         self.clouds.node(1).unwrap()
     }

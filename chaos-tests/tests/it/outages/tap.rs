@@ -84,6 +84,7 @@ async fn statistics(mesh: &OutageMesh, prefix: &str) -> Vec<String> {
 #[tokio::test]
 async fn tap_streams_calls_to_authorized_users_until_they_disconnect() {
     let Some(mut mesh) = OutageMesh::start().await else { return };
+    mesh.use_round_robin().await;
     mesh.add_service("pay", 2).await;
     mesh.add_instance_in("east", "near", None).await;
     mesh.call(&["pay", "near"], 1, 2).await;

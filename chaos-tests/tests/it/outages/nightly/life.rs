@@ -52,6 +52,7 @@ async fn restart_zone(mesh: &mut OutageMesh, keeps_history: bool) {
 #[tokio::test]
 async fn incident_is_resolved_only_by_successful_calls_or_a_user() {
     let Some(mut mesh) = OutageMesh::with_nodes(3).await else { return };
+    mesh.use_round_robin().await;
     let chat = add_chat(&mut mesh, "4s").await;
     add_open_service(&mut mesh, "shop").await;
     mesh.cells.iter_mut().for_each(OutageCase::start);
