@@ -141,6 +141,25 @@ async fn adaptive_round_robin_avoids_a_slow_instance_but_keeps_the_share_of_a_sl
 }
 
 #[tokio::test]
+async fn instance_that_stalls_does_not_take_the_calls_of_one_that_answers() {
+    let data = tempfile::tempdir().unwrap();
+    let Some((mesh, backends)) = mesh(&data, &["east"; 2]).await else {
+        return;
+    };
+    let caller = caller(&mesh, BackendDestination::AllZones, WorkloadProtocol::Http1).await;
+    wait_for_share(&caller, "backend-1", 55..=65).await;
+    // The last responses of the stalled instance stay much faster than the new ones of the other.
+    backends[0][0].fail(ServerFault::Hang);
+    backends[1][0].fail(ServerFault::Delay(Duration::from_millis(200)));
+    let before = [0, 1].map(|index| backends[index][0].requests().len());
+    let requests = |index: usize| backends[index][0].requests().len() - before[index];
+    let steady = caller.call_steadily(CallSpec::default().deadline(Duration::from_secs(1)), Duration::from_millis(25));
+    wait::until("ten seconds of calls have arrived", async || requests(0) + requests(1) >= 400).await;
+    steady.stop().await;
+    assert!(requests(1) * 10 >= requests(0) * 8, "{} against {}", requests(1), requests(0));
+}
+
+#[tokio::test]
 async fn application_cannot_forge_its_weight() {
     let data = tempfile::tempdir().unwrap();
     let Some((mut mesh, _)) = mesh(&data, &[]).await else { return };

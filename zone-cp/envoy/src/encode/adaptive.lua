@@ -11,6 +11,8 @@ local MIN_SLOWNESS, MIN_EXCESS, STANDARD_ERRORS = log(2), 0.05, 4
 local TOLERANCE = log(1.5)
 -- The number of responses from which an instance, and a group, can be judged.
 local MIN_RESPONSES, MIN_GROUP_RESPONSES = 5, 20
+-- An instance that has missed this many turns may have stalled. Its means are then out of date, so nobody is compared with them.
+local MAX_MISSED_TURNS = 3
 -- A weight is halved at most this often. The remaining calls show when the instance has recovered.
 local MAX_HALVINGS = 6
 -- The time between two comparisons, and between two reductions of one weight.
@@ -36,11 +38,17 @@ local function add(mean, value, now, max_share)
   mean.at, mean.value, mean.noise = now, mean.value + share * (value - mean.value), mean.noise * (1 - share) ^ 2 + share ^ 2
 end
 
--- Returns a copy of the lower median of the hosts' means. So at least half of the hosts are never avoided for one cause.
+-- Returns the number of responses that round robin would have got from a host since its last one.
+local function missed_turns(host, group)
+  return (group.responses - host.last_response) / group.size
+end
+
+-- Returns a copy of the lower median of the hosts' means. So at least half of the hosts that answer are never avoided for one cause.
 local function typical(group, field)
   local means = {}
   for _, host in pairs(group.hosts) do
-    if host[field].count >= MIN_RESPONSES then means[#means + 1] = host[field] end
+    local is_current = host.halvings > 0 or missed_turns(host, group) < MAX_MISSED_TURNS
+    if is_current and host[field].count >= MIN_RESPONSES then means[#means + 1] = host[field] end
   end
   table.sort(means, function(a, b) return a.value < b.value end)
   local median = means[floor((#means + 1) / 2)]
@@ -105,8 +113,8 @@ end
 
 -- Whether a host has missed so many turns that it must have left the cluster. Once its weight has expired, it has as many turns as the others.
 local function has_left(host, group, now)
-  local silence, rounds = now - host.failures.at, (group.responses - host.last_response) / group.size
-  return silence > 10000 and rounds > 10 + (silence < REPORTING and 2 * 2 ^ host.halvings or 0)
+  local silence = now - host.failures.at
+  return silence > 10000 and missed_turns(host, group) > 10 + (silence < REPORTING and 2 * 2 ^ host.halvings or 0)
 end
 
 local function forget(group, key)
