@@ -98,7 +98,10 @@ fn commands_that_write_print_only_data_with_the_output_flag() {
     assert_eq!(created.out, "meshtimeout/a\n");
     assert!(created.err.ends_with("MeshTimeout default/a created\n"), "{}", created.err);
     assert_eq!(data(&format!("apply -f {file} --json")), data("get mt a -o json"));
-    assert_eq!(output(&bed, &format!("apply -f {file} -o jsonpath={{.spec.idle}}")), "1m0s");
+    assert_eq!(
+        output(&bed, &format!("apply -f {file} -o jsonpath={{.creationTime}}")),
+        "2026-01-01T00:00:00Z"
+    );
     assert_eq!(data(&format!("diff -f {file} -o json"))["items"], json!([]));
     assert_eq!(output(&bed, "delete mt a b --ignore-not-found -o name"), "meshtimeout/a\n");
     assert_eq!(data("explain meshtimeout.spec.to -o json")["type"], "array");

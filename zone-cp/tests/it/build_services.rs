@@ -117,7 +117,7 @@ fn adaptive_default_of_a_mesh_ranks_below_affinity_and_policies() {
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"loadBalancer": {"type": "RoundRobin"}}}]);
     zone.put_policy(Kind::MeshLoadBalancingStrategy, "own", json!({"to": to}));
     assert!(!is_adaptive(&mut zone));
-    zone.delete(Kind::MeshLoadBalancingStrategy, "own");
+    zone.delete_policy(Kind::MeshLoadBalancingStrategy, "own");
     add_labels(&mut zone, Kind::MeshService, "backend", label_map([(SESSION_AFFINITY, "ClientIP")]));
     assert!(!is_adaptive(&mut zone) && cluster(&mut zone).lb_policy() == LbPolicy::RingHash);
 }
