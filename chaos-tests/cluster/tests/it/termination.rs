@@ -32,7 +32,7 @@ spec:
           command:
             - sh
             - -ec
-            - echo hello > /tmp/index.html; busybox httpd -p 9001 -h /tmp; busybox httpd -p 8080 -h /tmp; trap '$STOP; exit' TERM; sleep 86400 & wait
+            - trap '$STOP; exit' TERM; echo hello > /tmp/index.html; busybox httpd -p 9001 -h /tmp; busybox httpd -p 8080 -h /tmp; sleep 86400 & wait
           readinessProbe: { httpGet: { path: /, port: 8080 }, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 10 }
 "#;
 
@@ -144,6 +144,8 @@ async fn terminating_pod_drains_callers_and_serves_until_its_application_exits()
             .unwrap();
     }
     assert_eq!(shop.events("reason=FailedPreStopHook").await, Vec::<String>::new());
+    // A shell that has just started ignores SIGTERM as process 1. The new Pod would then outlast the test by its whole grace period.
+    shop.rolled_out("web").await;
 }
 
 mod nightly {
