@@ -14,7 +14,7 @@ const MAX_SHOWN: usize = 50;
 #[derive(serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct StoredResourceValidation {
-    /// What this version would refuse in a new write, each with its resource.
+    /// One line for each field of a stored resource that this version would refuse in a new write.
     violations: Vec<String>,
     /// The kinds that the user may not read.
     unread_types: Vec<&'static str>,
