@@ -149,12 +149,22 @@ async fn instance_that_stalls_does_not_take_the_calls_of_one_that_answers() {
     let caller = caller(&mesh, BackendDestination::AllZones, WorkloadProtocol::Http1).await;
     wait_for_share(&caller, "backend-1", 55..=65).await;
     // The last responses of the stalled instance stay much faster than the new ones of the other.
-    backends[0][0].fail(ServerFault::Hang);
-    backends[1][0].fail(ServerFault::Delay(Duration::from_millis(200)));
-    let before = [0, 1].map(|index| backends[index][0].requests().len());
-    let requests = |index: usize| backends[index][0].requests().len() - before[index];
-    let steady = caller.call_steadily(CallSpec::default().deadline(Duration::from_secs(1)), Duration::from_millis(25));
-    wait::until("ten seconds of calls have arrived", async || requests(0) + requests(1) >= 400).await;
+    backends[0][0].fail_below("/slow", ServerFault::Hang);
+    backends[1][0].fail_below("/slow", ServerFault::Delay(Duration::from_millis(200)));
+    let counts = || [0, 1].map(|index| backends[index][0].requests().len());
+    let wait_for_calls = async |more: usize| {
+        let goal = counts().iter().sum::<usize>() + more;
+        wait::until("the calls have arrived", async || counts().iter().sum::<usize>() >= goal).await;
+    };
+    let slow = CallSpec::default().path("/slow").deadline(Duration::from_secs(1));
+    let steady = caller.call_steadily(slow, Duration::from_millis(25));
+    wait_for_calls(200).await;
+    // Envoy gives an instance its own weight only after a response.
+    let answers = async || caller.call(CallSpec::default()).await.instance.as_deref() == Some("backend-1");
+    wait::until("the stalled instance answers once", answers).await;
+    let before = counts();
+    wait_for_calls(300).await;
+    let requests = |index: usize| counts()[index] - before[index];
     steady.stop().await;
     assert!(requests(1) * 10 >= requests(0) * 8, "{} against {}", requests(1), requests(0));
 }
