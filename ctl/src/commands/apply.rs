@@ -314,9 +314,12 @@ impl ApplyArgs {
         }
         if shows_plan && changes.first_mesh().is_some() {
             show_plan(&mut client, &changes.body(), self.waves.force, &self.output)?;
-        } else if self.output.is_data() && !shows_plan {
+        } else if shows_plan {
+            self.output.of_plan()?.print_result(&json!({"changes": []}))?;
+        } else if self.output.is_data() && (failed.is_empty() || !applied.is_empty()) {
             let results = applied.iter().map(|step| step.result(&mut client, is_dry));
-            self.output.print(&results.collect::<Result<Vec<_>>>()?)?;
+            let deletions = pruned.iter().map(|one| Ok(one.reference()));
+            self.output.print(&results.chain(deletions).collect::<Result<Vec<_>>>()?)?;
         }
         if !is_dry && (last.revision > 0 || failed.is_empty()) {
             let writes = if is_written { 1 } else { new.len() };

@@ -174,6 +174,9 @@ impl CaRotateArgs {
         let body = json!({"without": without, "ignoreOfflineProxies": self.ignore_offline_proxies, "dryRun": self.dry_run});
         let answer = client.call(Method::POST, &rotation_path(&mesh, &self.identity), Some(&body))?.body;
         self.output.reserve_stdout();
+        if self.follow {
+            return self.follow(&mut client, &mesh);
+        }
         self.output.print_result(&answer)?;
         if self.dry_run {
             let RotationBlockers {
@@ -189,9 +192,6 @@ impl CaRotateArgs {
                 false => safe(&format!("A rotation would wait:\n  {}\n", waits.join("\n  "))),
             });
         }
-        if self.follow {
-            return self.follow(&mut client, &mesh);
-        }
         print(&step(&self.identity, &typed(&answer)?))?;
         note(&format!(
             "The rotation continues in the background. Watch it with `ursactl ca status --mesh {mesh}`."
@@ -199,6 +199,7 @@ impl CaRotateArgs {
         Ok(())
     }
 
+    /// Prints each step until the rotation has ended. As data, it prints only the last one.
     fn follow(&self, client: &mut BlockingClient, mesh: &str) -> Result<()> {
         let (mut last_step, mut last_obstacle) = (String::new(), String::new());
         loop {
@@ -214,11 +215,16 @@ impl CaRotateArgs {
                     *last = now;
                 }
             }
-            match rotation.step {
-                CaRotationStep::Done => return Ok(()),
-                CaRotationStep::Aborted => return Err(Error::failed("somebody has aborted the rotation")),
-                _ => std::thread::sleep(PAUSE),
-            }
+            let result = match rotation.step {
+                CaRotationStep::Done => Ok(()),
+                CaRotationStep::Aborted => Err(Error::failed("somebody has aborted the rotation")),
+                _ => {
+                    std::thread::sleep(PAUSE);
+                    continue;
+                }
+            };
+            self.output.print_result(&json!(rotation))?;
+            return result;
         }
     }
 }

@@ -104,7 +104,7 @@ impl DeleteArgs {
             return self.wait.after_writes(&mut client, 1, &answer);
         }
         let (mut last, mut deleted) = (ApiResponse::default(), Vec::new());
-        for target @ Target { kind, mesh, name } in &targets {
+        let delete = |target @ Target { kind, mesh, name }: &Target| {
             let name = name.as_deref().unwrap_or_default();
             let title = safe(&kind.title(mesh, name));
             match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
@@ -112,13 +112,17 @@ impl DeleteArgs {
                     warnings(&answer.body);
                     last = answer;
                     deleted.push(reference(target));
-                    report_deleted(&mut client, target)?;
+                    report_deleted(&mut client, target)
                 }
-                Err(error) if error.exit() == FailureExitCode::NotFound => self.report_missing(&title)?,
-                Err(error) => return Err(error.about(title)),
+                Err(error) if error.exit() == FailureExitCode::NotFound => self.report_missing(&title),
+                Err(error) => Err(error.about(title)),
             }
+        };
+        let result = targets.iter().try_for_each(delete);
+        if result.is_ok() || !deleted.is_empty() {
+            self.output.print(&deleted)?;
         }
-        self.output.print(&deleted)?;
+        result?;
         let keys = targets
             .iter()
             .map(|one| [one.kind.name.as_str(), &one.mesh, one.name.as_deref().unwrap_or_default()]);

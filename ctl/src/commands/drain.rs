@@ -69,7 +69,7 @@ pub struct DrainStatusArgs {
     /// The zone's name
     zone: String,
     /// Wait until the drain or undrain ends or pauses; exit with 0 only if it reached its goal
-    #[arg(long, conflicts_with_all = ["json", "output"])]
+    #[arg(long)]
     follow: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -155,11 +155,12 @@ impl DrainStatusArgs {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
         let status: DrainStatus = client.read_as(&path(&self.zone, "_drain")).map_err(about(&self.zone))?;
+        if self.follow {
+            self.output.reserve_stdout();
+            return follow(&mut client, status, self.output);
+        }
         if self.output.is_data() {
             return self.output.print(&json!(status));
-        }
-        if self.follow {
-            return follow(&mut client, status, self.output);
         }
         print(&line(&status))?;
         print_report(&status)?;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use clap::Args;
 use hyper::Method;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_runtime::{document, text};
 
@@ -15,7 +15,7 @@ use crate::difference;
 use crate::kinds::Kinds;
 use crate::output::WriteOutputArgs;
 use crate::resource::{written, yaml};
-use crate::terminal::{Paint, note, print_step, safe};
+use crate::terminal::{Paint, note, print_step, safe, warn};
 use crate::wait::Wait;
 
 const MAX_FILE: u64 = 8 * 1024 * 1024;
@@ -81,12 +81,10 @@ impl EditArgs {
             match client.replace(&path, &after, &read.tag) {
                 Ok(answer) => {
                     warnings(&answer.body);
-                    print_step(&format!(
-                        "{} changed\n{}",
-                        safe(&title),
-                        difference::lines(Some(&before), Some(&after), Paint::stdout())?
-                    ))?;
-                    self.output.print(&[after])?;
+                    // Read the resource back, because the control plane normalizes values, and keeps some labels.
+                    let stored = client.get(&path).map_err(|error| error.about(format!("{title} was written")))?;
+                    report(&title, &before, &after, &written(&stored, Some(&stored)))?;
+                    self.output.print(&[stored])?;
                     return self.wait.after(&mut client, &answer);
                 }
                 Err(error) if error.exit() == FailureExitCode::Failed => {
@@ -97,6 +95,21 @@ impl EditArgs {
             }
         }
     }
+}
+
+/// Prints what an edit has changed, and warns of each removed label that the control plane has kept.
+fn report(title: &str, before: &Value, edited: &Value, stored: &Value) -> Result<()> {
+    let shown = difference::lines(Some(before), Some(stored), Paint::stdout())?;
+    let outcome = if shown.is_empty() { "unchanged" } else { "changed" };
+    print_step(&format!("{} {outcome}\n{shown}", safe(title)))?;
+    for key in before["labels"].as_object().into_iter().flat_map(Map::keys) {
+        if edited["labels"].get(key).is_none() && stored["labels"].get(key).is_some() {
+            warn(&format!(
+                "the control plane keeps the label {key}: to change its effect, give it another value"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if someone else has changed the resource in the meantime.

@@ -125,6 +125,8 @@ impl RollbackArgs {
         if let Some(field) = self.place.mesh.as_ref().filter(|_| self.words.is_empty()) {
             body["mesh"] = json!(field);
         }
+        // The path and the title of the one resource that the user has named.
+        let mut resource = None;
         if !self.words.is_empty() {
             let targets = Kinds::read(&mut client)?.targets(&self.words, &mesh)?;
             let [target] = targets.as_slice() else {
@@ -136,6 +138,7 @@ impl RollbackArgs {
             }
             if let Some(name) = &target.name {
                 body["name"] = json!(name);
+                resource = Some((target.kind.item(&target.mesh, name), target.kind.title(&target.mesh, name)));
             }
         }
         let path = if self.force { "/_rollback?force=true" } else { "/_rollback" };
@@ -164,10 +167,17 @@ impl RollbackArgs {
             self.output.print_result(&answer)?;
         }
         if has_no_effect {
-            note(&format!(
-                "There is nothing to change: the resources are as they were after revision {}. To undo a change, name the revision before it.",
-                plan.to
-            ));
+            let to = plan.to;
+            note(
+                &match resource.filter(|(path, _)| plan.skipped.is_empty() && matches!(client.find(path), Ok(None))) {
+                    Some((_, title)) => {
+                        format!("There is nothing to change: {title} exists neither now nor after revision {to}. Check its name.")
+                    }
+                    None => format!(
+                        "There is nothing to change: the resources are as they were after revision {to}. To undo a change, name the revision before it."
+                    ),
+                },
+            );
             // An earlier attempt may have made the change, and then have waited in vain.
             return match self.dry_run {
                 true => Ok(()),

@@ -8,7 +8,7 @@ use ursa_api::history::TypedResourceName;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_model::kind::rollout::{RolloutPhase, RolloutStatus};
-use ursa_rollout::waves;
+use ursa_rollout::{RolloutProgress, waves};
 
 use super::apply::warnings;
 use crate::access::MeshArgs;
@@ -105,7 +105,7 @@ impl Watch {
     fn report(&self, client: &mut BlockingClient, mesh: &str, rollout: &Value) -> Result<()> {
         let name = meta(rollout).name;
         if self.follow {
-            return follow(client, mesh, name);
+            return follow(client, mesh, name, OutputArgs::default());
         }
         print(&line(name, &StatusText::of(rollout).message))?;
         note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
@@ -223,7 +223,7 @@ pub struct RolloutStatusArgs {
     /// Only this rollout, with details
     name: Option<String>,
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
-    #[arg(long, conflicts_with_all = ["json", "output"])]
+    #[arg(long)]
     follow: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -235,7 +235,7 @@ fn collection(mesh: &str) -> String {
     format!("/meshes/{}/rollouts", part(mesh))
 }
 
-fn progress(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<ursa_rollout::RolloutProgress> {
+fn progress(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<RolloutProgress> {
     let answer = client.read_as(&format!("{}/{}/_progress", collection(mesh), part(name)));
     answer.map_err(|error| error.about(format!("rollout {name} in mesh {mesh}")))
 }
@@ -282,8 +282,8 @@ fn chosen(client: &mut BlockingClient, mesh: &str, name: Option<&String>) -> Res
     }
 }
 
-/// Prints each step until the rollout ends or pauses.
-fn follow(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<()> {
+/// Prints each step until the rollout ends or pauses. As data, it prints only the last one.
+fn follow(client: &mut BlockingClient, mesh: &str, name: &str, output: OutputArgs) -> Result<()> {
     let (mut printed, mut shown) = (String::new(), Progress::default());
     loop {
         let now = progress(client, mesh, name)?;
@@ -293,21 +293,31 @@ fn follow(client: &mut BlockingClient, mesh: &str, name: &str) -> Result<()> {
             print(&line(name, message))?;
             message.clone_into(&mut printed);
         }
-        match now.phase {
-            RolloutPhase::Running => shown.show(&now.summary),
-            RolloutPhase::Succeeded => return Ok(()),
-            RolloutPhase::Paused => {
-                return Err(Error::new(
-                    FailureExitCode::Late,
-                    format!("the rollout is paused. {}", ways_on(name, mesh)),
-                ));
-            }
-            _ if now.going_back => shown.show("the machines of this wave go back"),
-            _ if now.is_upgrade => return Err(Error::failed("the upgrade was stopped; earlier waves keep the new version")),
-            _ => return Err(Error::failed("the rollout has ended, and no zone has its changes")),
+        if let Some(result) = outcome(&now, name, mesh) {
+            output.print_result(&json!(now))?;
+            return result;
         }
+        shown.show(match now.phase {
+            RolloutPhase::Running => &now.summary,
+            _ => "the machines of this wave go back",
+        });
         std::thread::sleep(PAUSE);
     }
+}
+
+/// Returns the result of a rollout that has ended or paused, and `None` while it goes on.
+fn outcome(now: &RolloutProgress, name: &str, mesh: &str) -> Option<Result<()>> {
+    Some(match now.phase {
+        RolloutPhase::Running => return None,
+        RolloutPhase::Succeeded => Ok(()),
+        RolloutPhase::Paused => Err(Error::new(
+            FailureExitCode::Late,
+            format!("the rollout is paused. {}", ways_on(name, mesh)),
+        )),
+        _ if now.going_back => return None,
+        _ if now.is_upgrade => Err(Error::failed("the upgrade was stopped; earlier waves keep the new version")),
+        _ => Err(Error::failed("the rollout has ended, and no zone has its changes")),
+    })
 }
 
 fn ways_on(name: &str, mesh: &str) -> String {
@@ -345,7 +355,8 @@ impl RolloutStatusArgs {
         let (mut client, mesh) = self.place.open()?;
         if self.follow {
             let name = chosen(&mut client, &mesh, self.name.as_ref())?;
-            return follow(&mut client, &mesh, &name);
+            self.output.reserve_stdout();
+            return follow(&mut client, &mesh, &name, self.output);
         }
         let Some(name) = &self.name else {
             return self.list(&mut client, &mesh);

@@ -363,13 +363,16 @@ impl UpgradeCheckArgs {
 /// Returns the report as data. Without a later release, it has no steps and no notes.
 fn data(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<Value> {
     let to = UrsaRelease::all().find(|release| *release > from);
-    let zone = |(name, (release, is_online)): (&String, &(Option<UrsaRelease>, bool))| json!({"name": name, "version": release.map(|release| release.to_string()), "online": is_online});
+    let zones = mesh.zones.iter().map(|(name, (release, is_online))| {
+        let version = release.map(|release| release.to_string());
+        json!({"name": name, "version": version, "online": is_online})
+    });
     let notes = to.map(|_| chosen_notes(client, mesh, from, shows_all)).transpose()?;
     let note = |(time, text): (Time, String)| json!({"time": format!("{time:?}").to_lowercase(), "text": text});
     let stored = (mesh.own <= UrsaRelease::CURRENT).then(|| stored::StoredResourceValidation::run(client));
     Ok(json!({
         "version": mesh.own.to_string(),
-        "zones": Value::from_iter(mesh.zones.iter().map(zone)),
+        "zones": Value::from_iter(zones),
         "olderProxies": mesh.old_proxies,
         "from": from.to_string(),
         "to": to.map(|to| to.to_string()),

@@ -423,6 +423,20 @@ fn edit_applies_the_editors_changes_or_shows_the_rejection() {
 }
 
 #[test]
+fn edit_reports_a_removed_label_that_the_control_plane_keeps() {
+    let bed = CtlFixture::new();
+    let mesh = json!({"type": "Mesh", "name": "default", "labels": {"team": "a", "ursa.io/load-balancer": "adaptive"}});
+    bed.api.lock().unwrap().first = [types(), mesh.clone(), json!({}), mesh.clone()]
+        .map(|body| (StatusCode::OK, body))
+        .into();
+    let edited = bed.run_with(&["edit", "mesh", "default", "--json"], &[("EDITOR", "sed -i /load-balancer/d")]);
+    assert_eq!((edited.code, serde_json::from_str(&edited.out).ok()), (0, Some(mesh)));
+    for text in ["Mesh default unchanged", "keeps the label ursa.io/load-balancer"] {
+        assert!(edited.err.contains(text), "{}", edited.err);
+    }
+}
+
+#[test]
 fn edit_does_not_undo_what_somebody_else_changed() {
     let bed = CtlFixture::new();
     let mesh = |label: &str| json!({"type": "Mesh", "name": "default", "labels": {"team": label}});

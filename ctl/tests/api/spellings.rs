@@ -1,6 +1,7 @@
 //! Tests the spellings that users of kubectl expect: `-o`, `-n`, `ZONE/NAME`, and `get` for everything that can be listed.
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use ursa_model::kind::ca_rotation::CaRotationStep;
 
 use crate::bed::CtlFixture;
 
@@ -105,6 +106,73 @@ fn commands_that_write_print_only_data_with_the_output_flag() {
     assert_eq!(data(&format!("diff -f {file} -o json"))["items"], json!([]));
     assert_eq!(output(&bed, "delete mt a b --ignore-not-found -o name"), "meshtimeout/a\n");
     assert_eq!(data("explain meshtimeout.spec.to -o json")["type"], "array");
+}
+
+#[test]
+fn data_names_each_deletion_also_of_a_prune_or_before_a_failure() {
+    let labels = json!({"ursa.io/set": "git", "kuma.io/origin": "global"});
+    let member = json!({"type": "MeshTimeout", "mesh": "default", "name": "b", "labels": labels});
+    let bed = serving(&[
+        ("/", json!({"mode": "global"})),
+        ("/meshes", json!({"items": []})),
+        ("/meshtimeouts", json!({"items": [member]})),
+    ]);
+    bed.api.lock().unwrap().has_changesets = true;
+    let a = bed.file("a.yaml", "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n");
+    output(&bed, &format!("apply --set git -f {a}"));
+    let pruned = output(&bed, &format!("apply --set git -f {a} --prune --dry-run -o name"));
+    assert_eq!(pruned, "meshtimeout/a\nmeshtimeout/b\n");
+    let stopped = bed.run(&["delete", "mt", "a", "missing", "-o", "name"]);
+    assert_eq!((stopped.code, &*stopped.out), (3, "meshtimeout/a\n"));
+}
+
+#[test]
+fn plan_without_changes_prints_data_too() {
+    let bed = CtlFixture::new();
+    let file = bed.file("a.yaml", "type: MeshTimeout\nname: a\nspec: {idle: 1s}\n");
+    output(&bed, &format!("apply -f {file}"));
+    let plan: Value = serde_json::from_str(&output(&bed, &format!("apply -f {file} --plan --json"))).unwrap();
+    assert_eq!(plan["changes"], json!([]));
+}
+
+#[test]
+fn rollback_of_a_misspelt_name_says_that_it_does_not_exist() {
+    let bed = CtlFixture::new();
+    let nothing = json!({"to": 7, "history": "h", "revision": 9, "dryRun": true, "changes": [], "skipped": [], "warnings": []});
+    bed.api.lock().unwrap().first = vec![(StatusCode::OK, types().1), (StatusCode::OK, nothing)];
+    let done = bed.run(&["rollback", "7", "meshtimeout", "typo", "--yes"]);
+    assert!(
+        done.err.contains("default/typo exists neither now nor after revision 7"),
+        "{}",
+        done.err
+    );
+}
+
+#[test]
+fn followed_rollout_and_drain_print_their_last_state_as_data() {
+    let mut drain = json!(ursa_rollout::drain::DrainStatus::default());
+    drain["zone"] = json!("east");
+    let bed = serving(&[
+        ("/meshes/default/rollouts/a/_progress", json!({"name": "a", "phase": "Paused"})),
+        ("/zones/east/_drain", drain),
+    ]);
+    let paused = bed.run(&["rollout", "status", "a", "--follow", "--json"]);
+    let printed: Value = serde_json::from_str(&paused.out).unwrap();
+    assert_eq!((paused.code, &printed["phase"]), (4, &json!("Paused")));
+    let drained = bed.run(&["zone", "drain-status", "east", "--follow", "--json"]);
+    assert_eq!(serde_json::from_str::<Value>(&drained.out).unwrap()["zone"], "east");
+}
+
+#[test]
+fn followed_ca_rotation_prints_its_last_step_as_data() {
+    for (last, code) in [(CaRotationStep::Done, 0), (CaRotationStep::Aborted, 1)] {
+        let rotations = json!({"rotations": [{"identity": "identity", "step": last}]});
+        let bed = serving(&[("/meshes/default/_authorities", rotations)]);
+        bed.api.lock().unwrap().first = vec![(StatusCode::OK, json!({"step": CaRotationStep::default()}))];
+        let done = bed.run(&["ca", "rotate", "identity", "--follow", "-o", "json"]);
+        let printed: Value = serde_json::from_str(&done.out).unwrap();
+        assert_eq!((done.code, &printed["step"]), (code, &json!(last)));
+    }
 }
 
 #[test]
