@@ -17,7 +17,7 @@ pub(super) const PING: u8 = 6;
 const END_STREAM: u8 = 0x1;
 const PADDED: u8 = 0x8;
 const GRPC_PREFIX_BYTES: usize = 5;
-/// Maximum size of an xDS message. The largest, with the clusters of 1,000 services, has a few MiB.
+/// Maximum size of an xDS message. The largest, with the clusters of 1,000 services, has about 11 MiB.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024 * 1024;
 
 /// Splits a connection into its frames, each with its head.

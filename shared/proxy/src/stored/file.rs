@@ -24,7 +24,7 @@ use super::record::{Envelope, Record};
 const MAGIC: &[u8; 16] = b"ursa config 001\n";
 const HEADER_BYTES: u64 = 28;
 const RECORD_HEAD_BYTES: u64 = 8;
-/// Maximum size of the file. The configuration for 1,000 services has a few MiB.
+/// Maximum size of the file. The configuration for 1,000 services has 11 to 21 MiB.
 const MAX_BYTES: u64 = 512 * 1024 * 1024;
 
 /// A log that is open for appending.
