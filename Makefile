@@ -65,7 +65,7 @@ build-tests: prerequisites
 
 # What the demo runs, and no more.
 demo-programs: basics
-	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes 10 to 17 minutes on two cores, later seconds."
+	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes 10 to 20 minutes on two cores, later seconds."
 	@$(unless_given)$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin ursactl --bin demo --bin echo-workload
 
