@@ -7,7 +7,7 @@ fuzz: basics ## fault: fuzz the parsers for a minute; failing inputs are in targ
 
 chaos_run = $(BIN)/chaos run --envoy "$(envoy_bin)" --out $(TARGET)/chaos $(if $(SEED),--seed $(SEED)) $(if $(SLACK),--slack $(SLACK))
 
-chaos: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: run the chaos scenarios, 25 minutes; report in target/chaos | SCENARIO=name ROUNDS=n SEED=n, or PROFILE=soak DURATION=2h
+chaos: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: run the chaos scenarios, 35 minutes; report in target/chaos | SCENARIO=name ROUNDS=n SEED=n, or PROFILE=soak DURATION=2h
 ifeq ($(PROFILE),soak)
 	@exec $(chaos_run) soak --duration $(or $(DURATION),1h)
 else
