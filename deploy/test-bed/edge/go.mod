@@ -1,6 +1,6 @@
 module ursa/test-bed/edge
 
-go 1.26.4
+go 1.27.0
 
 tool github.com/oauth2-proxy/oauth2-proxy/v7
 

@@ -1,6 +1,6 @@
 module ursa/test-bed/multi-cluster-services
 
-go 1.26.4
+go 1.27.0
 
 require sigs.k8s.io/mcs-api/conformance v0.5.2
 

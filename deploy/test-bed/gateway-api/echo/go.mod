@@ -1,6 +1,6 @@
 module ursa/test-bed/gateway-api/echo
 
-go 1.26.4
+go 1.27.0
 
 tool (
 	istio.io/istio/pkg/test/echo/cmd/client
