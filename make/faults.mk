@@ -30,7 +30,7 @@ outages: prerequisites envoy $(if $(PROGRAMS),,build) ## fault: stop application
 PEERS := $(abspath $(TARGET))/differential/peers
 differential-peers:
 	@.ci/prerequisites differential
-	@mkdir -p $(PEERS) && cp chaos-tests/differential/*.{js,py} $(PEERS) && javac -d $(PEERS) chaos-tests/differential/Client.java
+	@mkdir -p $(PEERS) && cp chaos-tests/differential/*.{js,py} $(PEERS) && javac --release 25 -d $(PEERS) chaos-tests/differential/Client.java
 	@source .ci/lib.sh && source $(BED)/lib.sh && cd chaos-tests/differential && download go mod download && go_for_tests build -o $(PEERS)/ . tool
 
 test-differential: envoy differential-peers $(if $(PROGRAMS),,build) ## fault: make the same calls with the mesh and without, with real clients and servers; a minute | SEED=n STEPS=8 FROM=step DURATION=10m OLD=folder

@@ -1,5 +1,5 @@
 name: prepare
-description: Prepares an Ubuntu runner for the tests, with disk space, kernel settings, the pinned compiler, Go and micromamba.
+description: Prepares an Ubuntu runner for the tests, with disk space, kernel settings, the compilers, Python, Node.js and micromamba.
 runs:
   using: composite
   steps:
@@ -26,6 +26,19 @@ runs:
       with:
         go-version-file: deploy/vm/nfpm/go.mod
         cache: false
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-node@v6
+      with:
+        node-version-file: deploy/test-bed/edge/package.json
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: 25
+    - name: Choose a C compiler that knows C23
+      shell: bash
+      run: sudo update-alternatives --install /usr/bin/cc cc /usr/bin/gcc-14 100
     - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
       with:
         init-shell: none

@@ -60,7 +60,7 @@ files() {
 }
 
 mkdir -p "$work"/{pause,coredns,probe/tmp,probe/usr/bin}
-cc -Os -static -s -o "$work/pause/pause" pause.c
+cc -std=gnu23 -Os -static -s -o "$work/pause/pause" pause.c
 "$image" "$IMAGES/pause.tar" localhost/pause:1 "$work/pause" 0 /pause
 
 cp "$BIN/coredns" "$work/coredns/"

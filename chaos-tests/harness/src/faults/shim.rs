@@ -45,7 +45,7 @@ impl FaultShim {
         let (source, library) = (dir.join("shim.c"), dir.join("shim.so"));
         fs::write(&source, SOURCE)?;
         let built = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O2", "-o"])
+            .args(["-std=gnu23", "-shared", "-fPIC", "-O2", "-o"])
             .args([&library, &source])
             .output()
             .context("there is no C compiler `cc`: install build-essential")?;

@@ -30,13 +30,13 @@ enum { WRITE_ERROR, SYNC_ERROR, SYNC_DELAY_US, CLOCK_OFFSET_MS, NUMBERS };
 static volatile const int64_t *control;
 static int synced = -1;
 
-__attribute__((constructor)) static void begin(void) {
+__attribute__((constructor)) static void begin() {
     const char *record = getenv("CHAOS_SYNCED"), *path = getenv("CHAOS_SHIM");
-    if (record != NULL) synced = open(record, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
-    if (path == NULL) return;
+    if (record != nullptr) synced = open(record, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600);
+    if (path == nullptr) return;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return;
-    void *mapped = mmap(NULL, NUMBERS * sizeof(int64_t), PROT_READ, MAP_SHARED, fd, 0);
+    void *mapped = mmap(nullptr, NUMBERS * sizeof(int64_t), PROT_READ, MAP_SHARED, fd, 0);
     close(fd);
     if (mapped != MAP_FAILED) control = mapped;
 }
@@ -54,7 +54,7 @@ int close(int fd) {
     return (int)syscall(SYS_close, fd);
 }
 
-static int64_t number(int which) { return control == NULL ? 0 : control[which]; }
+static int64_t number(int which) { return control == nullptr ? 0 : control[which]; }
 
 static int regular(int fd) {
     struct stat found;
@@ -79,7 +79,7 @@ static int refused(int fd, off64_t at, size_t count) {
 
 /* Whether creating, renaming or removing this path must fail, because the file system is read-only. */
 static int read_only(const char *path) {
-    if (number(WRITE_ERROR) != EROFS || path == NULL || strncmp(path, "/dev/", 5) == 0 || strncmp(path, "/proc/", 6) == 0) return 0;
+    if (number(WRITE_ERROR) != EROFS || path == nullptr || strncmp(path, "/dev/", 5) == 0 || strncmp(path, "/proc/", 6) == 0) return 0;
     errno = EROFS;
     return 1;
 }
@@ -217,7 +217,7 @@ static int sync_with(long call, int fd) {
         int64_t delay = number(SYNC_DELAY_US), error = number(SYNC_ERROR);
         if (delay > 0) {
             struct timespec pause = {delay / 1000000, delay % 1000000 * 1000};
-            nanosleep(&pause, NULL);
+            nanosleep(&pause, nullptr);
         }
         if (error != 0) {
             errno = (int)error;
@@ -248,6 +248,6 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 time_t time(time_t *out) {
     struct timespec now;
     clock_gettime(CLOCK_REALTIME, &now);
-    if (out != NULL) *out = now.tv_sec;
+    if (out != nullptr) *out = now.tv_sec;
     return now.tv_sec;
 }
