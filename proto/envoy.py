@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Writes envoy.bin anew: the descriptors of the Envoy messages that people may write in a MeshProxyPatch.
 
-    python3 proto/envoy.py ~/.cargo/registry/src/*/envoy-types-*/src/generated/types.bin
+    python3 proto/envoy.py ~/.cargo/registry/src/*/envoy-types-0.7.7/src/generated/types.bin
 
 They come from the crate envoy-types (Apache-2.0), which has them in its package and does not export them. Left out is what no proxy is
 configured with, and the rules of values, which only Envoy applies.
+
+Take a version of the crate that is not newer than the pinned Envoy: 0.8.0 has fields that Envoy 1.40 would ignore.
 """
 import pathlib
 import sys

@@ -115,7 +115,7 @@ impl Table {
         }
         known.clone_from(&widths);
         let head: Vec<Cell> = self.head.iter().map(|head| Cell::from(head).colour(Colour::Bold)).collect();
-        let rows = Some(&head).filter(|_| is_first).into_iter().chain(&self.rows);
+        let rows = is_first.then_some(&head).into_iter().chain(&self.rows);
         rows.map(|row| self.lines(row, &widths, paint)).collect()
     }
 

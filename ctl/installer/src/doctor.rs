@@ -279,7 +279,7 @@ fn redirection(findings: &mut Findings, shown: Option<&Value>) {
 
 /// Checks that the firewall lets others reach this machine's control plane and ingress.
 fn firewall(findings: &mut Findings, ports: &[u16], node: u64) {
-    let nodes = Some(node::PORT).filter(|_| node > 0);
+    let nodes = (node > 0).then_some(node::PORT);
     let ports: Vec<u16> = ports.iter().copied().chain(nodes).collect();
     closed(findings, closed_ports(&ports, &[]));
     // firewalld blocks every port that was not opened explicitly.

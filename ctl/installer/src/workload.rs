@@ -120,7 +120,7 @@ pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &ServiceArg
     // A dry run of the redirection rejects forbidden settings, such as redirecting the SSH server's ports.
     redirect(&with(record, &workload), &["--dry-run"]).map_err(InstallError::before_any_change)?;
     let sidecar = workload.redirect_ports().0;
-    let closed = closed_ports(&[], Some(sidecar).filter(|_| !workload.ports.is_empty()).as_slice());
+    let closed = closed_ports(&[], (!workload.ports.is_empty()).then_some(sidecar).as_slice());
     let closed = closed.inspect_err(|why| eprintln!("warning: {why}")).unwrap_or_default();
     if let Some(Closed { place, remedy, .. }) = closed.into_iter().next() {
         return Err(InstallError::refused(format!(

@@ -175,7 +175,7 @@ fn state(page: &mut Page, health: &HealthStatus, events: &[EventBody]) {
     // The latest warning usually explains the problem.
     let warning = events.iter().find(|event| event.severity == EventSeverity::Warning);
     if let Some(warning) = warning.filter(|_| health.state != HealthState::Online) {
-        page.field("Last warning", &format!("{} ({} ago)", &warning.message, age(&warning.time)));
+        page.field("Last warning", &format!("{} ({} ago)", warning.message, age(&warning.time)));
     }
 }
 

@@ -70,7 +70,7 @@ impl GuiArgs {
             return Err(Error::failed("this control plane has no GUI: it is of an earlier version"));
         }
         let tls = Arc::unwrap_or_clone(tls_config(&context)?);
-        let token = Some(format!("Bearer {}", context.token)).filter(|_| !context.token.is_empty());
+        let token = (!context.token.is_empty()).then(|| format!("Bearer {}", context.token));
         let token = token.map(HeaderValue::try_from).transpose();
         let key = format!("{:032x}", rand::random::<u128>());
         runtime()?.block_on(async {

@@ -55,7 +55,7 @@ fn plain(text: &[u8]) -> Cow<'_, [u8]> {
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let units = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(unit);
+    let units = bytes.as_chunks().0.iter().copied().map(unit);
     char::decode_utf16(units)
         .map(|character| character.unwrap_or(char::REPLACEMENT_CHARACTER))
         .collect::<String>()

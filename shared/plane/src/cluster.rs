@@ -149,7 +149,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
         let in_contact = recovered && contact.borrow().age() < patience;
         let why = match (in_contact, &unready) {
             (false, _) => Some(NO_QUORUM),
-            (true, None) => Some(BEHIND).filter(|_| store.behind() > patience),
+            (true, None) => (store.behind() > patience).then_some(BEHIND),
             // The leader's first message does not show how far behind this node is. So become ready only after a linearizable read succeeds.
             (true, Some(_)) => tokio::select! {
                 biased;

@@ -127,7 +127,8 @@ impl RolloutSupervisor {
     ) -> Option<RolloutStep> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
-            let baseline = Some(std::mem::take(&mut self.baseline)).filter(|_| self.wave.0 == wave.0);
+            let baseline = std::mem::take(&mut self.baseline);
+            let baseline = (self.wave.0 == wave.0).then_some(baseline);
             let has_just_begun = baseline.is_some() && rollout.resource.version == self.version + 1;
             let revision = match rollout.status.wave {
                 ..=1 => Some(rollout.resource.create_revision),

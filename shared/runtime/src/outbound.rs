@@ -157,7 +157,7 @@ impl TcpConnector {
         if self.proxy.is_empty() || server.scheme() != Some(&Scheme::HTTPS) || is_loopback || exceptions.contains(&"*") {
             return Ok(None);
         }
-        let matcher = |proxy: &str, exceptions: &str| Matcher::builder().https(proxy.to_owned()).no(exceptions.to_owned()).build();
+        let matcher = |proxy: &str, exceptions: &str| Matcher::builder().https(proxy.to_owned()).no(exceptions.to_owned()).build_lossy();
         // The matcher silently ignores an invalid proxy URL. So first check `NO_PROXY` with a dummy proxy, and then check the real proxy
         // URL.
         if matcher("http://any", &exceptions.join(",")).intercept(server).is_none() {

@@ -454,7 +454,7 @@ fn alarm((mesh, service, what): AlarmKey, members: &[usize], edges: &[&DegradedE
         usual_share: measured / weight,
         expected_share: usual / weight,
         p95: p95.map(f64::trunc).filter(|_| is_slow),
-        usual_p95: Some(usual_p95.trunc()).filter(|_| is_slow),
+        usual_p95: is_slow.then_some(usual_p95.trunc()),
         cause: best.first().cloned(),
         others: best.iter().skip(1).cloned().collect(),
         recovering,

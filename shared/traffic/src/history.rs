@@ -160,18 +160,18 @@ impl TrafficSums {
         let lists = (records.collect::<Vec<_>>(), outcomes.collect::<Vec<_>>());
         let retries = Vec::from_iter(self.0.values().map(|(counts, _)| counts.retries));
         let plain = match hosts.iter().all(|hosts| hosts.is_empty()) && retries.iter().all(|retries| *retries == 0) {
-            true => postcard::to_stdvec(&lists),
-            false => postcard::to_stdvec(&(lists, hosts, retries)),
+            true => postcard::to_vec(&lists),
+            false => postcard::to_vec(&(lists, hosts, retries)),
         };
         let plain = plain.expect("texts and numbers can always be written");
-        [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
+        [&[FORMAT][..], &lz4_flex::block::compress_prepend_size(&plain)].concat()
     }
 }
 
 /// Decodes a row value. Returns `None` if it has another format or is damaged.
 pub fn decode(value: &[u8]) -> Option<Vec<EdgeTraffic>> {
     let packed = value.strip_prefix(&[FORMAT])?;
-    let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
+    let plain = lz4_flex::block::decompress_size_prepended(packed).ok()?;
     let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
     let (outcomes, rest): (Vec<OutcomeRecord>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
     let mut outcomes = outcomes.into_iter();
@@ -340,7 +340,7 @@ mod tests {
         full.counts.add_tries("z", AttemptCounts { calls: 14, failed: 13 });
         full.identities.insert("id".to_owned());
         let plain = b"\x01\x07default\x01a\x01b\x03web\x01c\x01d\x01e\x04shop\x01f\x01\x02id\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0a\x0b\x01\x29\x0c\x01\x01z\x0e\x0d";
-        let stored = [&[1][..], &lz4_flex::compress_prepend_size(plain)].concat();
+        let stored = [&[1][..], &lz4_flex::block::compress_prepend_size(plain)].concat();
         assert_eq!(decode(&stored), Some(vec![full.clone()]));
         assert_eq!(
             (full.counts.requests, full.counts.status_5xx, full.counts.received_bytes),
@@ -353,7 +353,7 @@ mod tests {
             postcard::from_bytes::<Vec<Record<'_>>>(&with_outcomes).is_ok(),
             "as earlier releases read it"
         );
-        let stored = [&[1][..], &lz4_flex::compress_prepend_size(&with_outcomes)].concat();
+        let stored = [&[1][..], &lz4_flex::block::compress_prepend_size(&with_outcomes)].concat();
         assert_eq!(decode(&stored), Some(vec![full.clone()]));
         let rows = rows(vec![(HOUR + 60, full)]);
         let (key, sums) = rows.iter().find(|(key, _)| key.tier == TrafficHistoryResolution::Minutes).unwrap();

@@ -30,6 +30,7 @@ use serde::Serialize;
 use ursa_model::kind::{function::CloudProvider, mesh_external_service::MeshExternalService};
 use ursa_policy::ParsedResource;
 use ursa_zone_world::{changes::ConfigDependencyKey, external_sources::SecretText, world::CloudCredentials};
+use ursa_zone_xds::message;
 
 use super::{
     Builder,
@@ -165,23 +166,23 @@ struct Signer {
 
 impl Signer {
     fn message(&self) -> AwsRequestSigning {
-        let provider = |key: &Key| AwsCredentialProvider {
-            inline_credential: Some(InlineCredentialProvider {
-                access_key_id: key.id.clone(),
-                secret_access_key: key.secret.expose().into(),
-                session_token: key.session_token.as_ref().map(SecretText::expose).unwrap_or_default().into(),
-            }),
-            ..AwsCredentialProvider::default()
+        let provider = |key: &Key| {
+            message!(AwsCredentialProvider {
+                inline_credential: Some(message!(InlineCredentialProvider {
+                    access_key_id: key.id.clone(),
+                    secret_access_key: key.secret.expose().into(),
+                    session_token: key.session_token.as_ref().map(SecretText::expose).unwrap_or_default().into(),
+                })),
+            })
         };
-        AwsRequestSigning {
+        message!(AwsRequestSigning {
             service_name: self.service.clone(),
             region: self.region.clone(),
             host_rewrite: self.host.clone(),
             // Sign only this header and those that AWS requires. Envoy changes others after signing, such as trace headers.
             match_included_headers: vec![text(&TextMatch::Exact("content-type".into()))],
             credential_provider: self.key.as_ref().map(provider),
-            ..AwsRequestSigning::default()
-        }
+        })
     }
 
     fn filter(&self) -> Any {
@@ -189,32 +190,31 @@ impl Signer {
     }
 
     fn route(&self) -> Any {
-        pack_any(AwsRequestSigningPerRoute {
+        pack_any(message!(AwsRequestSigningPerRoute {
             aws_request_signing: Some(self.message()),
             stat_prefix: "function".into(),
-        })
+        }))
     }
 }
 
 /// Builds the filter that replaces the `authorization` header. If the credential is missing, Envoy
 /// answers 401 and does not forward the request.
 fn injector(name: &str, credential: Any) -> Any {
-    pack_any(CredentialInjector {
+    pack_any(message!(CredentialInjector {
         overwrite: true,
         allow_request_without_credential: false,
-        credential: Some(TypedExtensionConfig {
+        credential: Some(message!(TypedExtensionConfig {
             name: name.into(),
             typed_config: Some(credential),
-        }),
-    })
+        })),
+    }))
 }
 
 fn bearer(secret: &str) -> Any {
-    let token = Generic {
+    let token = message!(Generic {
         credential: Some(sds(secret)),
         header_value_prefix: "Bearer ".into(),
-        ..Generic::default()
-    };
+    });
     injector("envoy.http.injected_credentials.generic", pack_any(token))
 }
 
@@ -230,16 +230,15 @@ struct Client {
 
 impl Client {
     fn filter(&self) -> Any {
-        let client = OAuth2 {
+        let client = message!(OAuth2 {
             token_endpoint: Some(self.server.encode()),
             scopes: vec![self.scope.clone()],
-            flow_type: Some(FlowType::ClientCredentials(ClientCredentials {
+            flow_type: Some(FlowType::ClientCredentials(message!(ClientCredentials {
                 client_id: self.id.clone(),
                 client_secret: Some(sds(&self.secret)),
                 auth_type: AuthType::UrlEncodedBody.into(),
-            })),
-            ..OAuth2::default()
-        };
+            }))),
+        });
         injector("envoy.http.injected_credentials.oauth2", pack_any(client))
     }
 }

@@ -13,6 +13,7 @@ use ursa_model::{
     url::HttpsUrl,
 };
 use ursa_policy::ParsedResource;
+use ursa_zone_xds::message;
 
 use super::{
     Builder, CONNECT_TIMEOUT,
@@ -140,11 +141,11 @@ impl TokenServer {
     }
 
     pub(super) fn encode(&self) -> HttpUri {
-        HttpUri {
+        message!(HttpUri {
             uri: self.url.clone(),
             http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
             timeout: Some(duration(TOKEN_TIMEOUT)),
-        }
+        })
     }
 }
 

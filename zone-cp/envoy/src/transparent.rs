@@ -209,7 +209,7 @@ fn redirected(
 fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
     FilterChain {
         name: Some("own-port".into()),
-        port: Some(port).filter(|_| !by_traffic),
+        port: (!by_traffic).then_some(port),
         takes: by_traffic.then(|| FilterChainCondition {
             port: Some(port),
             ..FilterChainCondition::default()

@@ -85,6 +85,7 @@ fn handlers(snapshot: &ProxySnapshot) -> Vec<Any> {
             let discovered = decoded::<TypedExtensionConfig>(snapshot, XdsType::Filter, &filter.name);
             discovered.unwrap().typed_config.unwrap()
         }
+        other => panic!("{other:?}"),
     };
     filters.map(config).collect()
 }

@@ -122,7 +122,9 @@ fn tcp_check_gets_a_certificate_only_if_it_has_a_payload() {
     let mut bare = checked(json!({}));
     let socket = bare.transport_socket_matches.remove(0);
     assert_eq!(bare.health_checks[0].transport_socket_match_criteria, socket.r#match);
-    let ConfigType::TypedConfig(tls) = socket.transport_socket.unwrap().config_type.unwrap();
+    let ConfigType::TypedConfig(tls) = socket.transport_socket.unwrap().config_type.unwrap() else {
+        panic!("the socket has no typed configuration")
+    };
     let tls = UpstreamTlsContext::decode(&tls.value[..]).unwrap().common_tls_context.unwrap();
     assert!(tls.tls_certificate_sds_secret_configs.is_empty() && tls.validation_context_type.is_some());
 }

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{
     RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -92,9 +93,14 @@ impl Outside {
         let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate(&self.ca)).unwrap();
-        let clients = WebPkiClientVerifier::builder(Arc::new(roots)).build().unwrap();
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), default_provider().into())
+            .build()
+            .unwrap();
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
-        let config = ServerConfig::builder().with_client_cert_verifier(clients);
+        let config = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(clients);
         let config = config.with_single_cert(vec![certificate(&self.certificate)], key).unwrap();
         TlsAcceptor::from(Arc::new(config))
     }

@@ -26,6 +26,7 @@ use ursa_proto::peer::{QuotaAnswer, QuotaRequest};
 use ursa_sync::quotas::{QuotaGrantor, QuotaLedger};
 use ursa_test_kit::wait;
 use ursa_zone_cp::{dp::ads::DataplaneRegistrar, quotas::RateLimiter};
+use ursa_zone_xds::message;
 use ursa_zone_xds::quotas::{KEY, RATE_LIMIT_TIMEOUT};
 
 use crate::{
@@ -178,18 +179,15 @@ async fn only_proxies_of_the_mesh_are_counted() {
     };
     let issued = token::issue(&key, "1", &claims, Duration::from_secs(60), OffsetDateTime::now_utc()).unwrap();
     let ask = async |mesh: &str, token: Option<&str>, quota: &str| {
-        let entry = Entry {
+        let entry = message!(Entry {
             key: KEY.into(),
             value: quota.into(),
-        };
-        let mut request = tonic::Request::new(RateLimitRequest {
-            domain: mesh.into(),
-            descriptors: vec![RateLimitDescriptor {
-                entries: vec![entry],
-                ..RateLimitDescriptor::default()
-            }],
-            hits_addend: 0,
         });
+        let mut request = tonic::Request::new(message!(RateLimitRequest {
+            domain: mesh.into(),
+            descriptors: vec![message!(RateLimitDescriptor { entries: vec![entry] })],
+            hits_addend: 0,
+        }));
         if let Some(token) = token {
             request.metadata_mut().insert("authorization", token.parse().unwrap());
         }

@@ -96,6 +96,7 @@ fn routes_of(filter: &Filter) -> Option<String> {
     let config = match filter.config_type.as_ref()? {
         ConfigType::TypedConfig(config) => config,
         ConfigType::ConfigDiscovery(source) => source.default_config.as_ref()?,
+        _ => return None,
     };
     let manager = (config.type_url == HttpConnectionManager::type_url()).then_some(config.value.as_slice())?;
     match HttpConnectionManager::decode(manager).ok()?.route_specifier? {

@@ -3,6 +3,7 @@
 //! The only check is `GET /ready` on Envoy's admin socket, which returns 503 while kuma-dp drains.
 //! Workload probes (`serviceProbe`) are not handled here. Source: Kuma, `pkg/hds`.
 
+use crate::message;
 use envoy_types::pb::{
     envoy::{
         config::{
@@ -75,40 +76,34 @@ pub fn is_live(message: &HdsRequest) -> Option<bool> {
 
 /// Builds the message that makes Envoy check its own admin socket.
 pub fn specifier(admin_socket: &str) -> HealthCheckSpecifier {
-    let seconds = |seconds| Some(Duration { seconds, nanos: 0 });
-    let once = Some(UInt32Value { value: 1 });
-    let check = HealthCheck {
+    let seconds = |seconds| Some(message!(Duration { seconds, nanos: 0 }));
+    let once = Some(message!(UInt32Value { value: 1 }));
+    let check = message!(HealthCheck {
         timeout: seconds(TIMEOUT_S),
         interval: seconds(INTERVAL_S),
         no_traffic_interval: seconds(INTERVAL_S),
         unhealthy_threshold: once,
         healthy_threshold: once,
-        health_checker: Some(HealthChecker::HttpHealthCheck(HttpHealthCheck {
-            path: "/ready".into(),
-            ..HttpHealthCheck::default()
-        })),
-        ..HealthCheck::default()
-    };
-    let pipe = Pipe {
+        health_checker: Some(HealthChecker::HttpHealthCheck(message!(HttpHealthCheck { path: "/ready".into() }))),
+    });
+    let pipe = message!(Pipe {
         path: admin_socket.into(),
         mode: 0,
-    };
-    let endpoint = Endpoint {
-        address: Some(Address {
+    });
+    let endpoint = message!(Endpoint {
+        address: Some(message!(Address {
             address: Some(Where::Pipe(pipe)),
-        }),
-        ..Endpoint::default()
-    };
-    HealthCheckSpecifier {
-        cluster_health_checks: vec![ClusterHealthCheck {
+        })),
+    });
+    message!(HealthCheckSpecifier {
+        cluster_health_checks: vec![message!(ClusterHealthCheck {
             cluster_name: ADMIN.into(),
             health_checks: vec![check],
-            locality_endpoints: vec![LocalityEndpoints {
+            locality_endpoints: vec![message!(LocalityEndpoints {
                 locality: None,
                 endpoints: vec![endpoint],
-            }],
-            ..ClusterHealthCheck::default()
-        }],
+            })],
+        })],
         interval: seconds(INTERVAL_S),
-    }
+    })
 }

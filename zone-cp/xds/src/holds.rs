@@ -2,6 +2,7 @@
 //! zero. They use Envoy's external authorization protocol, and the answer always allows the
 //! request. Source: Envoy, `service/auth/v3/external_auth.proto`.
 
+use crate::message;
 use std::{collections::HashMap, time::Duration};
 
 use envoy_types::pb::google::rpc::Status;
@@ -43,8 +44,7 @@ impl ScaleFromZeroHold {
 
 /// Returns the answer that lets a held request continue.
 pub fn release() -> CheckResponse {
-    CheckResponse {
+    message!(CheckResponse {
         status: Some(Status::default()),
-        ..CheckResponse::default()
-    }
+    })
 }

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
 use ursa_zone_world::demand::DedicatedIngressPorts;
 
+use crate::message;
 use crate::rate_limits::{self, RateLimitResponse};
 
 /// Keys of the question's entries: the ingress' name, the instance id of its process, and the connection's SNI.
@@ -44,17 +45,19 @@ pub fn lanes(port: &str) -> String {
 
 /// Builds the answer. Without a cluster, the connection goes to an address from the table.
 pub fn answer(cluster: Option<String>) -> RateLimitResponse {
-    let metadata = |cluster| Struct {
-        fields: [(
-            CLUSTER.to_owned(),
-            Value {
-                kind: Some(Kind::StringValue(cluster)),
-            },
-        )]
-        .into(),
+    let metadata = |cluster| {
+        message!(Struct {
+            fields: [(
+                CLUSTER.to_owned(),
+                message!(Value {
+                    kind: Some(Kind::StringValue(cluster)),
+                }),
+            )]
+            .into(),
+        })
     };
-    RateLimitResponse {
+    message!(RateLimitResponse {
         dynamic_metadata: cluster.map(metadata),
         ..rate_limits::answer(1, false, [])
-    }
+    })
 }

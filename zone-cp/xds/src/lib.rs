@@ -11,6 +11,7 @@ pub mod holds;
 pub mod ingress;
 pub mod load;
 pub mod machine;
+mod message;
 pub mod names;
 pub mod quotas;
 pub mod rate_limits;

@@ -2,6 +2,7 @@
 //! counts since the previous message. Envoy does not report the first interval of a new cluster. This module does no I/O. Source: Envoy,
 //! `api/envoy/service/load_stats/v3/lrs.proto` and `source/common/upstream/load_stats_reporter_impl.cc`.
 
+use crate::message;
 use envoy_types::pb::{envoy::config::endpoint::v3::UpstreamLocalityStats, google::protobuf::Duration};
 
 pub use envoy_types::pb::envoy::service::load_stats::v3::{
@@ -53,12 +54,11 @@ pub fn loads(message: &LoadStatsRequest) -> impl Iterator<Item = (&str, Vec<Loca
 
 /// Returns the message that asks Envoy to report all clusters at an interval of `seconds`.
 pub fn every(seconds: u64) -> LoadStatsResponse {
-    LoadStatsResponse {
+    message!(LoadStatsResponse {
         send_all_clusters: true,
-        load_reporting_interval: Some(Duration {
+        load_reporting_interval: Some(message!(Duration {
             seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
             nanos: 0,
-        }),
-        ..LoadStatsResponse::default()
-    }
+        })),
+    })
 }

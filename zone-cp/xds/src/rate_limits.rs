@@ -1,6 +1,7 @@
 //! Request and response messages of Envoy's rate limit service. Envoy calls it for each request on
 //! a rate-limited route. Source: Envoy, `service/ratelimit/v3/rls.proto`.
 
+use crate::message;
 use envoy_types::pb::envoy::{
     config::core::v3::HeaderValue,
     service::ratelimit::v3::rate_limit_response::{Code, DescriptorStatus},
@@ -23,19 +24,11 @@ pub fn told<'a>(question: &'a RateLimitRequest, key: &str) -> Option<Vec<&'a str
 /// Builds the response that allows or refuses a request. Envoy expects one status for each limit.
 pub fn answer(limits: usize, is_refused: bool, headers: impl IntoIterator<Item = (String, String)>) -> RateLimitResponse {
     let code = if is_refused { Code::OverLimit } else { Code::Ok };
-    let status = DescriptorStatus {
-        code: code.into(),
-        ..DescriptorStatus::default()
-    };
-    let header = |(key, value)| HeaderValue {
-        key,
-        value,
-        ..HeaderValue::default()
-    };
-    RateLimitResponse {
+    let status = message!(DescriptorStatus { code: code.into() });
+    let header = |(key, value)| message!(HeaderValue { key, value });
+    message!(RateLimitResponse {
         overall_code: code.into(),
         statuses: vec![status; limits],
         response_headers_to_add: headers.into_iter().map(header).collect(),
-        ..RateLimitResponse::default()
-    }
+    })
 }

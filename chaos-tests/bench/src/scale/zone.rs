@@ -169,7 +169,7 @@ impl SimulatedZone {
     /// Keeps the zone connected until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let mut back_off = Backoff::new(BACK_OFF.0, BACK_OFF.1);
-        for session in 1_u64.. {
+        for session in 1..=u64::MAX {
             let began = Instant::now();
             // Ignore the error: the global control plane logs the reason, and the benchmark notices the missing zone.
             let _ended = Box::pin(self.session(session)).await;

@@ -40,7 +40,8 @@ pub(super) enum Ending {
 
 /// Returns the size and the hash of a body, as the programs print them.
 pub(super) fn digest(body: &[u8]) -> String {
-    format!("{}:{:x}", body.len(), Sha256::digest(body))
+    let hash: String = Sha256::digest(body).iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}:{hash}", body.len())
 }
 
 /// A running client that reads URLs.

@@ -213,7 +213,7 @@ fn pick<T: Copy>(rng: &mut StdRng, all: &[T]) -> T {
 
 /// Returns the first bytes of the text that all bodies have.
 pub(super) fn body(size: usize) -> Vec<u8> {
-    let line = Vec::from_iter((b'a'..=b'z').cycle().take(250).chain([b'\n']));
+    let line = Vec::from_iter((b'a'..=b'z').cycle().take(250).chain(*b"\n"));
     let mut body = line.repeat(size.div_ceil(line.len()));
     body.truncate(size);
     body

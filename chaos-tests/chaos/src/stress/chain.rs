@@ -174,7 +174,7 @@ impl Chains {
             let caller = host
                 .run(WorkloadClient::start(chain.protocol, (ip, OUTBOUND + chain.port).into()))
                 .await;
-            let caller = Some(caller).filter(|_| next < SERVICES.len());
+            let caller = (next < SERVICES.len()).then_some(caller);
             if let Some(instance) = instance {
                 let address = SocketAddr::from((if chain.is_meshed { ip } else { host.address() }, application_port(chain.port)));
                 let server = host.run(WorkloadServer::start(name.clone(), chain.protocol, address)).await;

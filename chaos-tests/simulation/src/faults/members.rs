@@ -141,7 +141,8 @@ pub async fn moves(world: SimulatedCluster, mut rng: StdRng) {
 /// Requests a leadership transfer.
 pub async fn transfer(world: SimulatedCluster, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
-    let to = Some(any_node(&world, &mut rng)).filter(|_| rng.random());
+    let node = any_node(&world, &mut rng);
+    let to = rng.random::<bool>().then_some(node);
     world.elections_are_asked_for(true);
     let _ = change(&world, &mut rng, &MemberChange::Transfer { to }).await;
     pause(ms(1000)).await;

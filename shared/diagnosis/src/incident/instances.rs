@@ -48,7 +48,7 @@ pub(super) fn is_host(proxy: &Resource, host: &str) -> bool {
 /// Returns the display name of the instance that has nearly all failures, if the service has other instances too.
 pub(super) fn culprit(incident: &TrafficIncident, service: &ServiceHealth, evidence: &IncidentEvidence) -> Option<String> {
     let counts = &incident.alarm.counts;
-    let proxies = Some(service).filter(|_| incident.alarm.what == detector::AlarmKind::Failed && !counts.instances.is_empty());
+    let proxies = (incident.alarm.what == detector::AlarmKind::Failed && !counts.instances.is_empty()).then_some(service);
     let proxies = behind(proxies?, evidence);
     let failures = |proxy: &Resource| -> u64 {
         counts
@@ -98,7 +98,7 @@ pub(super) fn refusal(
     service: &ServiceHealth,
     evidence: &IncidentEvidence,
 ) -> Option<(&'static str, &'static str)> {
-    let service = Some(service).filter(|_| incident.is_mostly(|reason| reason == Reason::Unreachable))?;
+    let service = incident.is_mostly(|reason| reason == Reason::Unreachable).then_some(service)?;
     let fault = |proxy: &Arc<Resource>| {
         let inbounds = proxy.spec::<Dataplane>().ok()?.networking.inbound;
         let refused = inbounds

@@ -159,7 +159,7 @@ mod tests {
             kid: Some("b".into()),
             ..Header::new(Algorithm::HS256)
         };
-        let forged = jsonwebtoken::encode(&shared, &good, &EncodingKey::from_secret(&[0; 3])).unwrap();
+        let forged = jsonwebtoken::encode(&shared, &good, &EncodingKey::from_secret(&[0; 3]).unwrap()).unwrap();
         assert!(matches!(check(&forged), Err(Error::BadAlgorithm(_))));
         assert_eq!(issuer(&forged).as_deref(), Some("https://id"));
         assert_eq!(issuer("x"), None);

@@ -152,7 +152,7 @@ fn no_algorithm_but_rs256_is_accepted() {
         ..Header::new(Algorithm::HS256)
     };
     let secret = jsonwebtoken::EncodingKey::from_secret(KEY.public_pem().as_bytes());
-    let forged = jsonwebtoken::encode(&header, &json!({"Name": "x", "exp": 4_000_000_000_u64}), &secret).unwrap();
+    let forged = jsonwebtoken::encode(&header, &json!({"Name": "x", "exp": 4_000_000_000_u64}), &secret.unwrap()).unwrap();
     assert_eq!(check::<DataplaneClaims>(&forged), Err(Error::BadAlgorithm("HS256".into())));
 }
 

@@ -127,7 +127,7 @@ impl Checkpoint {
             written,
             round: 0,
             emptied,
-            files: Some(files).filter(|_| matches!(earlier, Ok(true))),
+            files: matches!(earlier, Ok(true)).then_some(files),
         }
     }
 

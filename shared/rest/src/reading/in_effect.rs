@@ -81,7 +81,7 @@ fn await_silent(answer: &mut PropagationStatus, can_answer: impl Fn(&str) -> boo
 async fn ask(call: &RequestContext, changes: Changes, stored: &[ZoneSyncState], wait: Duration) -> PropagationStatus {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
     let question = question::PropagationQuery {
-        change: Some(wanted).filter(|_| changes == Changes::Of(wanted)),
+        change: (changes == Changes::Of(wanted)).then_some(wanted),
         wait_ms: u64::try_from(wait.min(MAX_WAIT).as_millis()).unwrap_or(0),
     };
     let mut survey = ZoneReplies::<ZonePropagation>::default();

@@ -88,7 +88,7 @@ fn load_folder(dir: &Path, sans: &[String], now: OffsetDateTime) -> Result<Loade
 fn why_renew(loaded: &Loaded, wanted: &[SanType], now: OffsetDateTime) -> Option<String> {
     let missing = wanted.iter().find_map(|san| match san {
         SanType::DnsName(name) => Some(name.as_str().to_owned()).filter(|name| !loaded.dns.contains(name)),
-        SanType::IpAddress(ip) => Some(ip.to_string()).filter(|_| !loaded.ips.contains(ip)),
+        SanType::IpAddress(ip) => (!loaded.ips.contains(ip)).then(|| ip.to_string()),
         _ => None,
     });
     if let Some(missing) = missing {

@@ -138,7 +138,7 @@ impl Block {
                     .collect(),
             })
             .collect();
-        let raw = postcard::to_allocvec(&packed).ok()?;
+        let raw = postcard::to_vec(&packed).ok()?;
         let mut keys: Vec<u32> = revisions.iter().flat_map(|r| &r.changes).map(|c| hash(&c.key)).collect();
         keys.sort_unstable();
         keys.dedup();
@@ -178,7 +178,7 @@ impl Block {
     }
 
     pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        let head = postcard::to_allocvec(&self.head).map_err(io::Error::other)?;
+        let head = postcard::to_vec(&self.head).map_err(io::Error::other)?;
         for part in [&head[..], &self.data] {
             let len = u32::try_from(part.len()).map_err(io::Error::other)?;
             out.write_all(&len.to_le_bytes())?;
@@ -228,11 +228,11 @@ mod tests {
             gone: true,
             before: Some(b"{}"),
         };
-        let bytes = postcard::to_allocvec(&change).unwrap();
+        let bytes = postcard::to_vec(&change).unwrap();
         assert_eq!(bytes, b"\x04Mesh\x00\x01m\x01\x01\x02{}");
         let read: PackedChange<'_> = postcard::from_bytes(&bytes).unwrap();
         assert_eq!((read.name, read.before), ("m", Some(&b"{}"[..])));
         let new = PackedChange { before: None, ..change };
-        assert_eq!(postcard::to_allocvec(&new).unwrap(), b"\x04Mesh\x00\x01m\x01\x00");
+        assert_eq!(postcard::to_vec(&new).unwrap(), b"\x04Mesh\x00\x01m\x01\x00");
     }
 }

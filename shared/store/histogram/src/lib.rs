@@ -3,7 +3,7 @@
 //! openraft records every message in histograms, although they can only be read with its feature `runtime-stats`. The first real histogram builds
 //! tables for all widths that the crate offers, which takes 25 MiB in each process. Remove this crate before you enable that feature.
 //!
-//! It has only the API that openraft 0.10.0-alpha.37 calls, as documented at <https://docs.rs/base2histogram/0.2.3>.
+//! It has only the API that openraft 0.10.2 calls, as documented at <https://docs.rs/base2histogram/0.2.3>.
 use std::fmt;
 use std::marker::PhantomData;
 

@@ -35,7 +35,9 @@ impl LocalDb {
                     return Ok(());
                 }
                 check_again_after(size);
-                Some(size).filter(|_| db.content_bytes().is_ok_and(|content| size > content * MAX_RATIO + slack))
+                db.content_bytes()
+                    .is_ok_and(|content| size > content * MAX_RATIO + slack)
+                    .then_some(size)
             }
             State::Without | State::Closed => None,
         };

@@ -41,7 +41,7 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("plain integers always encode")
+        postcard::to_vec(self).expect("plain integers always encode")
     }
 
     /// Decodes the head record, and the file's encryption metadata if the file is encrypted.

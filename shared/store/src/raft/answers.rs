@@ -3,14 +3,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
 
 use super::machine::to_meta;
 use super::{Entry, Raft, TypeConfig, entry_id, from_vote, log_id, to_vote};
 use crate::defects::{self, InjectedDefect};
 use crate::disk;
-use crate::log::WalEntry;
+use crate::log::{PersistedVote, WalEntry};
 use crate::net::PeerCallRejection;
 use crate::net::peers::Shared;
 use crate::net::wire::{self, AppendHead, Appended, Installed, Transfer, Transferred, VoteCall, Voted};
@@ -53,13 +54,14 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
     if defects::on(InjectedDefect::EntriesDropped) && request.entries.iter().any(|entry| entry.log_id.index % 50 == 0) {
         return Ok(wire::encode(&Appended::Success));
     }
+    let sent = request.entries.last().map(WalEntry::id).or(head.prev);
     let answer = match raft.append_entries(request).await.map_err(|_| stopped(raft))? {
-        AppendEntriesResponse::Success => Appended::Success,
-        AppendEntriesResponse::PartialSuccess(upto) => Appended::Partial {
+        Ok(upto) if upto.as_ref().map(entry_id) == sent => Appended::Success,
+        Ok(upto) => Appended::Partial {
             upto: upto.as_ref().map(entry_id),
         },
-        AppendEntriesResponse::Conflict => Appended::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote { vote: from_vote(&vote) },
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => Appended::Conflict,
+        Err(AppendError::HigherVote(vote)) => Appended::HigherVote { vote: from_vote(&vote) },
     };
     if !matches!(answer, Appended::HigherVote { .. }) {
         *shared.leader_heard.lock() = Some(tokio::time::Instant::now());
@@ -73,11 +75,18 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
     Ok(wire::encode(&answer))
 }
 
+/// Whether the leader with the vote `leader` has chosen the candidate as its successor. Only then may the candidate override that leader's
+/// lease. The call does not name the leader, but a successor campaigns in the next term, and a term has one leader.
+fn is_transfer_from(leader: PersistedVote, call: &VoteCall) -> bool {
+    call.transfer && leader.term.checked_add(1) == Some(call.vote.term)
+}
+
 /// Answers a vote request, or with `pre` a pre-vote request.
 pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Bytes, PeerCallRejection> {
     let call: VoteCall = wire::decode(payload)?;
     let mut request = VoteRequest::<TypeConfig>::new(to_vote(call.vote), call.last.map(log_id));
-    request.leadership_transfer = call.transfer;
+    let own = from_vote(&raft.server_metrics().borrow_watched().vote);
+    request.leadership_transfer_from = is_transfer_from(own, &call).then(|| to_vote(own));
     let answer = if pre {
         raft.pre_vote(request).await
     } else {
@@ -115,7 +124,7 @@ pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, Peer
 }
 
 /// Checks a received snapshot and installs it.
-pub(crate) async fn install(raft: &Raft, vote: crate::log::PersistedVote, snapshot: RaftSnapshot) -> Result<Bytes, PeerCallRejection> {
+pub(crate) async fn install(raft: &Raft, vote: PersistedVote, snapshot: RaftSnapshot) -> Result<Bytes, PeerCallRejection> {
     let checked: Arc<RaftSnapshot> = Arc::new(snapshot.clone());
     let meta = disk::run(&*snapshot.disk, move || Ok(checked.check()?)).await.map_err(malformed)?;
     let meta = to_meta(&meta).map_err(malformed)?;
@@ -128,4 +137,24 @@ pub(crate) async fn install(raft: &Raft, vote: crate::log::PersistedVote, snapsh
     Ok(wire::encode(&Installed {
         vote: from_vote(&answer.vote),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_successor_of_the_current_leader_overrides_its_lease() {
+        let vote = |term, node_id, committed| PersistedVote { term, node_id, committed };
+        let call = |term, transfer| VoteCall {
+            vote: vote(term, 2, false),
+            last: None,
+            transfer,
+        };
+        let leader = vote(5, 1, true);
+        assert!(is_transfer_from(leader, &call(6, true)));
+        assert!(!is_transfer_from(leader, &call(6, false)), "an ordinary election");
+        assert!(!is_transfer_from(leader, &call(5, true)), "a delayed transfer of an older leader");
+        assert!(!is_transfer_from(leader, &call(7, true)), "a transfer of another leader");
+    }
 }

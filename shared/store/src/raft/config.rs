@@ -27,8 +27,8 @@ pub struct RaftTimings {
     /// The maximum election timeout, which is also the duration of the leader's lease. The default is 450 ms. A node also waits this long
     /// for the response to a heartbeat, a vote or a small append.
     ///
-    /// Two followers rarely start an election at the same time, because the 210 ms between minimum and maximum span many of openraft's
-    /// ticks. A split vote costs one more timeout.
+    /// Two followers rarely start an election at the same time, because each draws its timeout from the 210 ms between minimum and
+    /// maximum. A split vote costs one more timeout.
     pub election_max: Duration,
     /// Whether `heartbeat`, `election_min` and `election_max` grow with the round-trip times between the members (`net::round_trips`). The
     /// default is true.
@@ -93,15 +93,14 @@ pub(crate) fn config(timings: &RaftTimings) -> Config {
         // Without pre-vote, a partitioned node deposes a healthy leader when it reconnects. That happened in 24 of 24 measured cases without
         // pre-vote, and in 0 of 54 with it.
         enable_pre_vote: Some(true),
-        // A restarted leader must not continue in its old term. It may have committed an entry that two followers had stored, but that was
-        // not yet on its own disk. After a power loss it would lack that entry, and would write a different entry with the same term and
-        // index. Starting a new term costs one election, which a single-node group starts at once (see `store`).
+        // A restarted leader would campaign at once, without a pre-vote, and its higher term would depose the leader that has replaced it.
+        // A single-node group starts its election at once (see `store`).
         enable_leader_restore: Some(false),
         // This timeout counts from the last byte that was sent (`net::snapshot`). The default of 200 ms is only suitable for tests.
         install_snapshot_timeout: 120_000,
         max_payload_entries: 300,
         // Keep the backoff short and constant. A longer one delays recovery by up to 1.7 s after a network partition ends.
-        backoff: "100ms 100ms 100ms".to_owned(),
+        backoff: Some("100ms 100ms 100ms".to_owned()),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timings.snapshot_every),
         // A new member counts as caught up when it lags by at most this many entries.
         replication_lag_threshold: timings.snapshot_every.saturating_mul(2),

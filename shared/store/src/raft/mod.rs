@@ -195,7 +195,7 @@ pub(crate) async fn start(
     entries: Entries,
     machine: Machine,
     peers: Option<RaftPeers>,
-) -> Result<Raft, openraft::errors::Fatal<TypeConfig>> {
+) -> Result<Raft, openraft::errors::RaftError<TypeConfig, openraft::ConfigError>> {
     let clock = peers.as_ref().map(|peers| peers.shared.clock.clone());
     let network = network::Factory {
         peers,

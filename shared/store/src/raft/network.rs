@@ -11,7 +11,7 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
@@ -119,7 +119,7 @@ impl Connection {
         let call = VoteCall {
             vote: from_vote(&request.vote),
             last: request.last_log_id.as_ref().map(entry_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         };
         let answer: Voted = self.ask(method, RPCTypes::Vote, wire::encode(&call)).await?;
         Ok(VoteResponse::new(to_vote(answer.vote), answer.last.map(log_id), answer.granted))
@@ -133,7 +133,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let shared = self.peers()?.shared.clone();
         if let (Some(reason), false) = (shared.disks.closed_of(self.target), request.entries.is_empty()) {
             // Do not send the entries, because the member's disk cannot store them and the member would reject them. Its responses to
@@ -159,16 +159,16 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let peers = self.peers()?.clone();
         let answer = peers.append(self.target, self.class, &mut self.stream, payload).await;
         let answer = self.understood(RPCTypes::AppendEntries, answer);
+        let sent = request.entries.last().map(WalEntry::id).or(head.prev);
         if defects::on(InjectedDefect::StaleAppendAnswer) && matches!(answer, Err(RPCError::Timeout(_) | RPCError::Network(_))) {
-            return Ok(AppendEntriesResponse::Success);
+            return Ok(Ok(sent.map(log_id)));
         }
         if answer.is_err() {
             shared.lost_sight(self.target, vote, committed).await;
         }
         let answer: Appended = answer?;
-        let sent = request.entries.last().map(WalEntry::id);
         let upto = match &answer {
-            Appended::Success => sent.or(head.prev),
+            Appended::Success => sent,
             Appended::Partial { upto } => *upto,
             Appended::Conflict | Appended::HigherVote { .. } => None,
         };
@@ -176,8 +176,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             shared.acked(self.target, vote, upto, committed);
         }
         Ok(match answer {
-            Appended::Success => AppendEntriesResponse::Success,
-            Appended::Partial { upto } => AppendEntriesResponse::PartialSuccess(upto.map(log_id)),
+            Appended::Success | Appended::Partial { .. } => Ok(upto.map(log_id)),
             // The follower has lost entries that it acknowledged. Do not report the conflict to openraft, which would panic or count the
             // lost entries as replicated.
             Appended::Conflict
@@ -187,13 +186,11 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 let refusal = shared.found_short(self.target, had, prev);
                 return Err(RPCError::Unreachable(Unreachable::from_string(refusal)));
             }
-            // Treat a `Conflict` response as a network error if the request had no `prev_log_id`, because openraft assumes that such a
-            // response is impossible.
-            Appended::Conflict if request.prev_log_id.is_none() => {
-                return Err(RPCError::Network(NetworkError::from_string("a conflict before the first entry")));
-            }
-            Appended::Conflict => AppendEntriesResponse::Conflict,
-            Appended::HigherVote { vote } => AppendEntriesResponse::HigherVote(to_vote(vote)),
+            Appended::Conflict => match request.prev_log_id {
+                Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
+                None => return Err(RPCError::Network(NetworkError::from_string("a conflict before the first entry"))),
+            },
+            Appended::HigherVote { vote } => Err(AppendError::HigherVote(to_vote(vote))),
         })
     }
 

@@ -103,6 +103,20 @@ impl openraft::Instant for ScaledInstant {
     fn now() -> Self {
         CLOCK.try_with(ScaledClock::now).unwrap_or_else(|_| Self::unscaled())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        Some(Self {
+            scaled: self.scaled.checked_add(duration)?,
+            real: self.real.checked_add(duration)?,
+        })
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        Some(Self {
+            scaled: self.scaled.checked_sub(duration)?,
+            real: self.real.checked_sub(duration)?,
+        })
+    }
 }
 
 impl Add<Duration> for ScaledInstant {

@@ -77,7 +77,7 @@ impl Store {
         Box::pin(async move {
             let proposal = self.proposal(&StoreCommand::Change(set)).map_err(LeaderWriteError::Failed)?;
             let deadline = Deadline::after(self.inner.config.propose_timeout);
-            let only = Some(term).filter(|_| !defects::on(InjectedDefect::EarlyInAnyTerm));
+            let only = (!defects::on(InjectedDefect::EarlyInAnyTerm)).then_some(term);
             let here = self.submit_here(proposal, deadline, only);
             let proposed = match self.inner.peers.clone() {
                 None => here.await,

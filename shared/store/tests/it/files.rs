@@ -68,7 +68,7 @@ fn child() {
         for lane in 0..8_u64 {
             let store = store.clone();
             writers.push(tokio::spawn(async move {
-                for n in start + 1.. {
+                for n in start + 1..=u64::MAX {
                     write(&store, &format!("lane{lane}"), n).await.unwrap();
                     write(&store, "last", n).await.unwrap();
                     println!("\nack {lane} {n}");

@@ -456,7 +456,7 @@ impl KdsReceiver {
                 ..known
             };
             self.config.known = Some(unproven);
-            batch.global = Some(unproven).filter(|_| matches!(self.config.site, KdsReceiverRole::Zone));
+            batch.global = matches!(self.config.site, KdsReceiverRole::Zone).then_some(unproven);
         }
     }
 

@@ -43,6 +43,7 @@ use envoy_types::{
 };
 use sha2::{Digest, Sha256};
 use ursa_traffic::outcome::HOST;
+use ursa_zone_xds::message;
 
 use super::{common::duration, endpoint::BALANCER, listener::http_filter, renewal::shared_script};
 use crate::plan::{balancer::LOAD_REPORT_HEADER, endpoint::PEER_GROUP};
@@ -61,27 +62,25 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
 
 /// Builds the load balancing policy of a cluster.
 pub(super) fn policy(slow_start: Option<Duration>) -> LoadBalancingPolicy {
-    let of_hosts = ClientSideWeightedRoundRobin {
+    let of_hosts = message!(ClientSideWeightedRoundRobin {
         blackout_period: Some(duration(Duration::ZERO)),
         weight_expiration_period: Some(duration(WEIGHT_EXPIRY)),
-        slow_start_config: slow_start.map(|window| SlowStartConfig {
+        slow_start_config: slow_start.map(|window| message!(SlowStartConfig {
             slow_start_window: Some(duration(window)),
-            ..SlowStartConfig::default()
-        }),
-        ..ClientSideWeightedRoundRobin::default()
-    };
+        })),
+    });
     let endpoint_picking_policy = Some(only("client_side_weighted_round_robin", pack_any(of_hosts)));
-    only("wrr_locality", pack_any(WrrLocality { endpoint_picking_policy }))
+    only("wrr_locality", pack_any(message!(WrrLocality { endpoint_picking_policy })))
 }
 
 fn only(name: &str, config: Any) -> LoadBalancingPolicy {
-    let typed_extension_config = Some(TypedExtensionConfig {
+    let typed_extension_config = Some(message!(TypedExtensionConfig {
         name: format!("envoy.load_balancing_policies.{name}"),
         typed_config: Some(config),
-    });
-    LoadBalancingPolicy {
-        policies: vec![Policy { typed_extension_config }],
-    }
+    }));
+    message!(LoadBalancingPolicy {
+        policies: vec![message!(Policy { typed_extension_config })],
+    })
 }
 
 /// Builds the HTTP filters of a cluster. A response passes them from last to first. They drop each load report that an application sends.
@@ -92,25 +91,21 @@ pub(super) fn filters(cluster: &str) -> [HttpFilter; 2] {
         .take(8)
         .fold(0_u64, |id, byte| (id << 8) | u64::from(*byte));
     let time = "%COMMON_DURATION(US_TX_BEG:US_RX_BEG:us)%";
-    let describe = Action::Append(HeaderValueOption {
-        header: Some(HeaderValue {
+    let describe = Action::Append(message!(HeaderValueOption {
+        header: Some(message!(HeaderValue {
             key: LOAD_REPORT_HEADER.into(),
             value: format!("{time} %RESP(:status)% {id:x}%UPSTREAM_METADATA({BALANCER}:{PEER_GROUP})% {HOST}"),
-            ..HeaderValue::default()
-        }),
+        })),
         append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
-        ..HeaderValueOption::default()
-    });
+    }));
     let remove = |name: &str| Action::Remove(name.into());
-    let mutations = |actions: [Action; 2]| actions.map(|action| HeaderMutation { action: Some(action) }).into();
-    let mutation = HeaderFilter {
-        mutations: Some(Mutations {
+    let mutations = |actions: [Action; 2]| actions.map(|action| message!(HeaderMutation { action: Some(action) })).into();
+    let mutation = message!(HeaderFilter {
+        mutations: Some(message!(Mutations {
             response_mutations: mutations([remove(BINARY_LOAD_REPORT_HEADER), describe]),
             response_trailers_mutations: mutations([BINARY_LOAD_REPORT_HEADER, LOAD_REPORT_HEADER].map(remove)),
-            ..Mutations::default()
-        }),
-        ..HeaderFilter::default()
-    };
+        })),
+    });
     [
         http_filter(FILTER, shared_script(FILTER, &SCRIPT, None)),
         http_filter("envoy.filters.http.header_mutation", pack_any(mutation)),

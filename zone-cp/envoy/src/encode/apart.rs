@@ -30,6 +30,7 @@ use envoy_types::{
 };
 use prost::Name;
 use serde::Serialize;
+use ursa_zone_xds::message;
 use ursa_zone_xds::{
     admission::AdmittedCallers,
     names::{self as xds_names, GUARD},
@@ -143,10 +144,10 @@ impl Part {
             Self::Tcp(tcp) => pack_any(listener::tcp_proxy(tcp)),
             Self::Http { manager, generation } => renewal::manager(manager, generation.as_deref()),
         };
-        TypedExtensionConfig {
+        message!(TypedExtensionConfig {
             name: name.into(),
             typed_config: Some(config),
-        }
+        })
     }
 }
 
@@ -292,17 +293,17 @@ fn take_http(http: &mut HttpConnectionManagerPlan) -> Part {
 
 /// Returns the entry by which a chain refers to a filter.
 fn reference(name: &str, part: &Part, default_config: Option<Any>) -> Filter {
-    Filter {
+    message!(Filter {
         name: name.into(),
-        config_type: Some(ConfigType::ConfigDiscovery(ExtensionConfigSource {
-            config_source: Some(ConfigSource {
+        config_type: Some(ConfigType::ConfigDiscovery(message!(ExtensionConfigSource {
+            config_source: Some(message!(ConfigSource {
                 // No timeout: after it, Envoy would replace a working chain with one that lacks the filter.
                 initial_fetch_timeout: Some(duration(Duration::ZERO)),
                 ..ads()
-            }),
+            })),
             default_config,
             apply_default_config_without_warming: false,
             type_urls: part.type_urls(),
-        })),
-    }
+        }))),
+    })
 }

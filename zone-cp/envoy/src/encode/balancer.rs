@@ -16,6 +16,7 @@ use envoy_types::pb::{
     },
     google::protobuf::UInt64Value,
 };
+use ursa_zone_xds::message;
 
 use super::common::{duration, uint};
 use crate::plan::balancer::{BalancerPlan, HashPolicyPlan, HashSource};
@@ -23,28 +24,28 @@ use crate::plan::balancer::{BalancerPlan, HashPolicyPlan, HashSource};
 /// Encodes the load balancing algorithm and its settings. With slow start, a new host begins with a tenth of its weight. Source:
 /// <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/slow_start>.
 pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (LbPolicy, Option<LbConfig>) {
-    let slow_start_config = slow_start.map(|window| SlowStartConfig {
-        slow_start_window: Some(duration(window)),
-        ..SlowStartConfig::default()
+    let slow_start_config = slow_start.map(|window| {
+        message!(SlowStartConfig {
+            slow_start_window: Some(duration(window)),
+        })
     });
-    let size = |n: &Option<u32>| n.map(|n| UInt64Value { value: n.into() });
+    let size = |n: &Option<u32>| n.map(|n| message!(UInt64Value { value: n.into() }));
     match plan {
         BalancerPlan::RoundRobin => {
-            let conf = slow_start.map(|_| RoundRobinLbConfig { slow_start_config });
+            let conf = slow_start.map(|_| message!(RoundRobinLbConfig { slow_start_config }));
             (LbPolicy::RoundRobin, conf.map(LbConfig::RoundRobinLbConfig))
         }
         // The cluster's `load_balancing_policy` replaces both fields.
         BalancerPlan::Adaptive => (LbPolicy::RoundRobin, None),
         BalancerPlan::Random => (LbPolicy::Random, None),
         BalancerPlan::LeastRequest { choices, bias } => {
-            let conf = LeastRequestLbConfig {
+            let conf = message!(LeastRequestLbConfig {
                 choice_count: choices.map(uint),
-                active_request_bias: bias.map(|millionths| RuntimeDouble {
+                active_request_bias: bias.map(|millionths| message!(RuntimeDouble {
                     default_value: millionths as f64 / 1_000_000.0,
-                    ..RuntimeDouble::default()
-                }),
+                })),
                 slow_start_config,
-            };
+            });
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(conf)))
         }
         BalancerPlan::RingHash {
@@ -52,7 +53,7 @@ pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (L
             smallest,
             largest,
         } => {
-            let conf = RingHashLbConfig {
+            let conf = message!(RingHashLbConfig {
                 minimum_ring_size: size(smallest),
                 maximum_ring_size: size(largest),
                 hash_function: if *is_murmur {
@@ -61,11 +62,11 @@ pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (L
                     HashFunction::XxHash
                 }
                 .into(),
-            };
+            });
             (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(conf)))
         }
         BalancerPlan::Maglev { table } => {
-            let conf = MaglevLbConfig { table_size: size(table) };
+            let conf = message!(MaglevLbConfig { table_size: size(table) });
             (LbPolicy::Maglev, Some(LbConfig::MaglevLbConfig(conf)))
         }
     }
@@ -73,22 +74,18 @@ pub(super) fn algorithm(plan: &BalancerPlan, slow_start: Option<Duration>) -> (L
 
 pub(super) fn hash(plan: &HashPolicyPlan) -> HashMessage {
     let specifier = match &plan.of {
-        HashSource::Header(name) => PolicySpecifier::Header(Header {
-            header_name: name.clone(),
-            ..Header::default()
-        }),
-        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(Cookie {
+        HashSource::Header(name) => PolicySpecifier::Header(message!(Header { header_name: name.clone() })),
+        HashSource::Cookie { name, ttl, path } => PolicySpecifier::Cookie(message!(Cookie {
             name: name.clone(),
             ttl: ttl.map(duration),
             path: path.clone(),
-            ..Cookie::default()
-        }),
-        HashSource::SourceIp => PolicySpecifier::ConnectionProperties(ConnectionProperties { source_ip: true }),
-        HashSource::QueryParameter(name) => PolicySpecifier::QueryParameter(QueryParameter { name: name.clone() }),
-        HashSource::FilterState(key) => PolicySpecifier::FilterState(FilterState { key: key.clone() }),
+        })),
+        HashSource::SourceIp => PolicySpecifier::ConnectionProperties(message!(ConnectionProperties { source_ip: true })),
+        HashSource::QueryParameter(name) => PolicySpecifier::QueryParameter(message!(QueryParameter { name: name.clone() })),
+        HashSource::FilterState(key) => PolicySpecifier::FilterState(message!(FilterState { key: key.clone() })),
     };
-    HashMessage {
+    message!(HashMessage {
         terminal: plan.terminal,
         policy_specifier: Some(specifier),
-    }
+    })
 }

@@ -11,23 +11,26 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_traffic::{call_log, outcome, outside};
+use ursa_zone_xds::message;
 
 use crate::plan::{ListenerPlan, listener::CallStatsPlan};
 
 /// Builds the logger for taps. It logs nothing until the sidecar sets a value in Envoy's runtime, so a tap changes no listener.
 /// Source: Envoy, `RuntimeFilter` in `config/accesslog/v3/accesslog.proto`.
 pub(super) fn of_calls(counting: &CallStatsPlan, is_http: bool) -> Option<AccessLog> {
-    let switch = FilterSpecifier::RuntimeFilter(RuntimeFilter {
+    let switch = FilterSpecifier::RuntimeFilter(message!(RuntimeFilter {
         runtime_key: call_log::SAMPLING_KEY.into(),
         percent_sampled: None,
         // Otherwise Envoy would parse the request's id for each call.
         use_independent_randomness: true,
-    });
-    counting.has_call_log.then(|| AccessLog {
-        filter: Some(AccessLogFilter {
-            filter_specifier: Some(switch),
-        }),
-        ..logger(call_log::format(&counting.listener, is_http).replace(outcome::CLUSTER, super::outcomes::cluster(counting)))
+    }));
+    counting.has_call_log.then(|| {
+        message!(AccessLog {
+            filter: Some(message!(AccessLogFilter {
+                filter_specifier: Some(switch),
+            })),
+            ..logger(call_log::format(&counting.listener, is_http).replace(outcome::CLUSTER, super::outcomes::cluster(counting)))
+        })
     })
 }
 
@@ -38,21 +41,19 @@ pub(super) fn of_outside(listener: &ListenerPlan) -> Option<AccessLog> {
 }
 
 fn logger(format: String) -> AccessLog {
-    let text = DataSource {
+    let text = message!(DataSource {
         specifier: Some(Specifier::InlineString(format)),
-        ..DataSource::default()
-    };
-    let config = FileAccessLog {
+    });
+    let config = message!(FileAccessLog {
         path: call_log::PATH.into(),
-        access_log_format: Some(AccessLogFormat::LogFormat(SubstitutionFormatString {
+        access_log_format: Some(AccessLogFormat::LogFormat(message!(SubstitutionFormatString {
             omit_empty_values: true,
             format: Some(Format::TextFormatSource(text)),
-            ..SubstitutionFormatString::default()
-        })),
-    };
-    AccessLog {
+        }))),
+    });
+    message!(AccessLog {
         name: "envoy.access_loggers.file".into(),
         config_type: Some(ConfigType::TypedConfig(pack_any(config))),
         filter: None,
-    }
+    })
 }

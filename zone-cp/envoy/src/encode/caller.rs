@@ -27,6 +27,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::caller::{CallerMatch, SpiffeIdMatch, SpiffeIdMatchType};
+use ursa_zone_xds::message;
 
 use super::{
     common::{inline_text, text},
@@ -44,10 +45,10 @@ pub(super) fn patterns(id: &SpiffeIdMatch, spelling: Spelling) -> Vec<MatchPatte
     use MatchPattern::{Contains, Exact, Prefix, SafeRegex, Suffix};
     if let Some(path) = id.path_in_any_domain() {
         let earlier_uris = if spelling == Spelling::Lenient { r"(?:\C*,)?" } else { "" };
-        return vec![SafeRegex(RegexMatcher {
+        return vec![SafeRegex(message!(RegexMatcher {
             regex: format!(r"{earlier_uris}spiffe://[^/,]*\Q{path}\E(?:,\C*)?"),
-            engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-        })];
+            engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+        }))];
     }
     let value = &id.value;
     let mut all = match id.kind {
@@ -64,9 +65,11 @@ pub(super) fn patterns(id: &SpiffeIdMatch, spelling: Spelling) -> Vec<MatchPatte
 
 /// Builds the network filter that stores the SPIFFE ID and the SNI after the TLS handshake.
 pub(super) fn remember() -> Any {
-    let text = |key, format| FilterStateValue {
-        factory_key: "envoy.string".into(),
-        ..value(key, format)
+    let text = |key, format| {
+        message!(FilterStateValue {
+            factory_key: "envoy.string".into(),
+            ..value(key, format)
+        })
     };
     after_handshake(vec![
         text(SPIFFE_ID, "%DOWNSTREAM_PEER_URI_SAN%"),
@@ -80,30 +83,29 @@ pub(super) fn set_after_handshake(key: &str, format: &str) -> Any {
 }
 
 fn after_handshake(values: Vec<FilterStateValue>) -> Any {
-    pack_any(Config {
+    pack_any(message!(Config {
         on_downstream_tls_handshake: values,
-        ..Config::default()
-    })
+    }))
 }
 
 pub(super) fn value(key: &str, format: &str) -> FilterStateValue {
-    FilterStateValue {
+    message!(FilterStateValue {
         key: Some(Key::ObjectKey(key.into())),
         skip_if_empty: true,
-        value: Some(Value::FormatString(SubstitutionFormatString {
+        value: Some(Value::FormatString(message!(SubstitutionFormatString {
             format: Some(Format::TextFormatSource(inline_text(format))),
             omit_empty_values: true,
-            ..SubstitutionFormatString::default()
-        })),
-        ..FilterStateValue::default()
-    }
+        }))),
+    })
 }
 
 /// Builds a route's matchers for a caller. All of them must match.
 pub(super) fn matchers(caller: &CallerMatch) -> Vec<FilterStateMatcher> {
-    let matcher = |key: &str, test: TextMatch| FilterStateMatcher {
-        key: key.into(),
-        matcher: Some(Matcher::StringMatch(text(&test))),
+    let matcher = |key: &str, test: TextMatch| {
+        message!(FilterStateMatcher {
+            key: key.into(),
+            matcher: Some(Matcher::StringMatch(text(&test))),
+        })
     };
     let id = caller.spiffe_id.as_ref().map(|id| {
         let value = id.value.clone();

@@ -32,6 +32,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use super::{
     common::range,
@@ -46,39 +47,39 @@ const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
 pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     let choose = |chain: &FilterChain| {
         let value = chain.name.clone().unwrap_or_default();
-        Some(FieldMatcher {
+        Some(message!(FieldMatcher {
             predicate: Some(join(conditions(chain.takes.as_ref()?), MatchType::AndMatcher)?),
-            on_match: Some(act("chain", pack_any(StringValue { value }))),
-        })
+            on_match: Some(act("chain", pack_any(message!(StringValue { value })))),
+        }))
     };
     let matchers: Vec<FieldMatcher> = chains.iter().filter_map(choose).collect();
     // Without `on_no_match`, Envoy closes a connection that matches no chain.
-    (!matchers.is_empty()).then_some(Matcher {
-        matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
+    (!matchers.is_empty()).then_some(message!(Matcher {
+        matcher_type: Some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
         on_no_match: None,
-    })
+    }))
 }
 
 /// Builds the condition that the destination address is in one of these ranges. Returns `None` if `ranges` is empty.
 fn is_within(ranges: &[CidrPrefix]) -> Option<Predicate> {
-    let networks = Ip {
+    let networks = message!(Ip {
         cidr_ranges: ranges.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),
         stat_prefix: "destination".into(),
-    };
-    (!ranges.is_empty()).then(|| custom("ip", pack_any(DestinationIpInput {}), "networks", pack_any(networks)))
+    });
+    (!ranges.is_empty()).then(|| custom("ip", pack_any(DestinationIpInput::default()), "networks", pack_any(networks)))
 }
 
 /// Builds the condition that a runtime value is 100. It is 0 by default. Source: Envoy, `input_matchers/runtime_fraction/matcher.h`.
 fn is_set(key: &str) -> Predicate {
-    let runtime_fraction = Some(RuntimeFractionalPercent {
+    let runtime_fraction = Some(message!(RuntimeFractionalPercent {
         default_value: Some(FractionalPercent::default()),
         runtime_key: key.into(),
-    });
+    }));
     custom(
         "port",
-        pack_any(DestinationPortInput {}),
+        pack_any(DestinationPortInput::default()),
         "runtime",
-        pack_any(RuntimeFraction { runtime_fraction, seed: 0 }),
+        pack_any(message!(RuntimeFraction { runtime_fraction, seed: 0 })),
     )
 }
 
@@ -86,13 +87,27 @@ fn conditions(traffic: &FilterChainCondition) -> Vec<Predicate> {
     let mut all = Vec::new();
     all.extend(is_within(&traffic.to));
     let exceptions = is_within(&traffic.except).into_iter().chain(traffic.unless.map(is_set));
-    let is_port = |port: u16| single("port", pack_any(DestinationPortInput {}), MatchPattern::Exact(port.to_string()));
+    let is_port = |port: u16| {
+        single(
+            "port",
+            pack_any(DestinationPortInput::default()),
+            MatchPattern::Exact(port.to_string()),
+        )
+    };
     let exceptions = exceptions.chain(traffic.except_ports.iter().copied().map(is_port));
-    all.extend(exceptions.map(|exception| Predicate {
-        match_type: Some(MatchType::NotMatcher(Box::new(exception))),
+    all.extend(exceptions.map(|exception| {
+        message!(Predicate {
+            match_type: Some(MatchType::NotMatcher(Box::new(exception))),
+        })
     }));
     all.extend(traffic.port.map(is_port));
-    let transport = |name: &str| single("transport", pack_any(TransportProtocolInput {}), MatchPattern::Exact(name.into()));
+    let transport = |name: &str| {
+        single(
+            "transport",
+            pack_any(TransportProtocolInput::default()),
+            MatchPattern::Exact(name.into()),
+        )
+    };
     match &traffic.speaks {
         None => {}
         Some(SniffedProtocol::Tls(name)) => {
@@ -104,12 +119,18 @@ fn conditions(traffic: &FilterChainCondition) -> Vec<Predicate> {
                     Some(end) => MatchPattern::Suffix(end.into()),
                     None => MatchPattern::Exact(name),
                 };
-                single("sni", pack_any(ServerNameInput {}), pattern)
+                single("sni", pack_any(ServerNameInput::default()), pattern)
             }));
         }
         Some(SniffedProtocol::Http) => {
             all.push(transport("raw_buffer"));
-            let http = HTTP.map(|name| single("http", pack_any(ApplicationProtocolInput {}), MatchPattern::Exact(name.into())));
+            let http = HTTP.map(|name| {
+                single(
+                    "http",
+                    pack_any(ApplicationProtocolInput::default()),
+                    MatchPattern::Exact(name.into()),
+                )
+            });
             all.extend(join(http.into(), MatchType::OrMatcher));
         }
     }
@@ -118,10 +139,12 @@ fn conditions(traffic: &FilterChainCondition) -> Vec<Predicate> {
 
 /// Builds the listener filters that inspect the first bytes of connections to these ports. They must run after the original port is known.
 pub(super) fn inspectors(ports: &PortFilter) -> Vec<ListenerFilter> {
-    let filter = |name: &str, config: Any, filter_disabled: Option<PortMatch>| ListenerFilter {
-        name: name.into(),
-        filter_disabled,
-        config_type: Some(listener_filter::ConfigType::TypedConfig(config)),
+    let filter = |name: &str, config: Any, filter_disabled: Option<PortMatch>| {
+        message!(ListenerFilter {
+            name: name.into(),
+            filter_disabled,
+            config_type: Some(listener_filter::ConfigType::TypedConfig(config)),
+        })
     };
     vec![
         filter("envoy.filters.listener.original_dst", pack_any(OriginalDst::default()), None),
@@ -130,26 +153,30 @@ pub(super) fn inspectors(ports: &PortFilter) -> Vec<ListenerFilter> {
             pack_any(TlsInspector::default()),
             but(ports),
         ),
-        filter("envoy.filters.listener.http_inspector", pack_any(HttpInspector {}), but(ports)),
+        filter(
+            "envoy.filters.listener.http_inspector",
+            pack_any(HttpInspector::default()),
+            but(ports),
+        ),
     ]
 }
 
 /// Builds a predicate that matches all ports except `ports`. It tells Envoy where to disable a TLS or HTTP inspector.
 fn but(ports: &PortFilter) -> Option<PortMatch> {
-    let rule = |rule: Rule| PortMatch { rule: Some(rule) };
+    let rule = |rule: Rule| message!(PortMatch { rule: Some(rule) });
     let (PortFilter::Only(listed) | PortFilter::AllBut(listed)) = ports;
     let one = |port: &u16| {
         let port = i32::from(*port);
-        rule(Rule::DestinationPortRange(Int32Range {
+        rule(Rule::DestinationPortRange(message!(Int32Range {
             start: port,
             end: port + 1,
-        }))
+        })))
     };
     let mut rules: Vec<PortMatch> = listed.iter().map(one).collect();
     // Envoy requires at least two members in a set.
     let any = match rules.len() {
         0 | 1 => rules.pop()?,
-        _ => rule(Rule::OrMatch(MatchSet { rules })),
+        _ => rule(Rule::OrMatch(message!(MatchSet { rules }))),
     };
     Some(match ports {
         PortFilter::Only(_) => rule(Rule::NotMatch(Box::new(any))),

@@ -37,6 +37,7 @@ use envoy_types::{
 };
 use ursa_model::kind::mesh_circuit_breaker::FailurePercentageDetector;
 use ursa_zone_world::addresses::IpAndPort;
+use ursa_zone_xds::message;
 
 use super::{
     adaptive, balancer,
@@ -64,10 +65,10 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
     let (kind, eds, load) = match &cluster.members {
         ClusterDiscovery::Eds => (
             DiscoveryType::Eds,
-            Some(EdsClusterConfig {
+            Some(message!(EdsClusterConfig {
                 eds_config: Some(ads()),
                 service_name: String::new(),
-            }),
+            })),
             None,
         ),
         ClusterDiscovery::Static(_) | ClusterDiscovery::Pipe(_) => {
@@ -76,23 +77,15 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
                 ClusterDiscovery::Pipe(path) => Some(pipe(path)),
                 _ => None,
             };
-            let endpoint = EndpointMessage {
-                address: at,
-                ..EndpointMessage::default()
-            };
-            let host = LbEndpoint {
+            let endpoint = message!(EndpointMessage { address: at });
+            let host = message!(LbEndpoint {
                 host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
-                ..LbEndpoint::default()
-            };
-            let group = LocalityLbEndpoints {
-                lb_endpoints: vec![host],
-                ..LocalityLbEndpoints::default()
-            };
-            let load = ClusterLoadAssignment {
+            });
+            let group = message!(LocalityLbEndpoints { lb_endpoints: vec![host] });
+            let load = message!(ClusterLoadAssignment {
                 cluster_name: name.into(),
                 endpoints: vec![group],
-                ..ClusterLoadAssignment::default()
-            };
+            });
             (DiscoveryType::Static, None, Some(load))
         }
         ClusterDiscovery::OriginalDestination => (DiscoveryType::OriginalDst, None, None),
@@ -112,7 +105,7 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
         Some(balancer) => balancer::algorithm(balancer, cluster.slow_start),
         None => balancer::algorithm(&BalancerPlan::RoundRobin, cluster.slow_start),
     };
-    let mut message = Message {
+    let mut message = message!(Message {
         name: name.into(),
         alt_stat_name: cluster.stat_name.clone().unwrap_or_default(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
@@ -129,10 +122,9 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
         lb_config,
         load_balancing_policy: cluster.is_adaptive().then(|| adaptive::policy(cluster.slow_start)),
         cleanup_interval: (kind == DiscoveryType::OriginalDst && cluster.tls.is_some()).then(|| duration(UNUSED_POD)),
-        upstream_bind_config: cluster.source.map(|ip| BindConfig {
+        upstream_bind_config: cluster.source.map(|ip| message!(BindConfig {
             source_address: Some(ip_and_port(&IpAndPort { ip, port: 0 })),
-            ..BindConfig::default()
-        }),
+        })),
         connect_timeout: Some(duration(cluster.connect_timeout)),
         per_connection_buffer_limit_bytes: (cluster.members == ClusterDiscovery::Eds).then(|| uint(crossing::QUEUE)),
         circuit_breakers: Some(defaults::circuit_breakers(&cluster.breaker)),
@@ -156,8 +148,7 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
                     .sends_addresses
                     .then(|| on_demand::send_addresses(cluster.leg == Some(CrossZoneHop::ToTunnel)))
             }),
-        ..Message::default()
-    };
+    });
     message.transport_socket_matches.extend(cluster.has_plain_hosts.then(plain_text));
     crossing::keep_alive(&mut message, cluster);
     health_check::stop_at_proxy(&mut message, cluster);
@@ -172,16 +163,16 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
 fn plain_text() -> TransportSocketMatch {
     let (key, value) = PLAIN_TEXT;
     let kind = Some(Kind::StringValue(value.into()));
-    TransportSocketMatch {
+    message!(TransportSocketMatch {
         name: "plain-text".into(),
-        r#match: Some(Struct {
-            fields: [(key.to_owned(), Value { kind })].into(),
-        }),
-        transport_socket: Some(TransportSocket {
+        r#match: Some(message!(Struct {
+            fields: [(key.to_owned(), message!(Value { kind }))].into(),
+        })),
+        transport_socket: Some(message!(TransportSocket {
             name: "envoy.transport_sockets.raw_buffer".into(),
             config_type: Some(ConfigType::TypedConfig(pack_any(RawBuffer::default()))),
-        }),
-    }
+        })),
+    })
 }
 
 /// Builds the settings for unhealthy hosts that differ from Envoy's defaults.
@@ -194,23 +185,23 @@ fn load_balancing(cluster: &ClusterPlan) -> Option<CommonLbConfig> {
         None
     } else if cluster.weighs_localities {
         // Envoy's `fail_traffic_on_panic` cannot be combined with locality weights, so it is not set here.
-        Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {}))
+        Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(
+            LocalityWeightedLbConfig::default(),
+        ))
     } else {
         cluster.fails_on_panic.then(|| {
-            LocalityConfigSpecifier::ZoneAwareLbConfig(ZoneAwareLbConfig {
+            LocalityConfigSpecifier::ZoneAwareLbConfig(message!(ZoneAwareLbConfig {
                 fail_traffic_on_panic: true,
-                ..ZoneAwareLbConfig::default()
-            })
+            }))
         })
     };
-    let conf = CommonLbConfig {
-        healthy_panic_threshold: panic.map(|millionths| Percent {
+    let conf = message!(CommonLbConfig {
+        healthy_panic_threshold: panic.map(|millionths| message!(Percent {
             value: millionths as f64 / 1_000_000.0,
-        }),
+        })),
         update_merge_window: at_once.then(|| duration(Duration::ZERO)),
         locality_config_specifier: locality,
-        ..CommonLbConfig::default()
-    };
+    });
     (conf != CommonLbConfig::default()).then_some(conf)
 }
 
@@ -225,7 +216,7 @@ fn outliers(plan: &OutlierDetectionPlan) -> OutlierMessage {
         threshold: Some(100),
     };
     let share = plan.failure_percentage.as_ref().or(plan.ejects_unconnected.then_some(&all_failed));
-    OutlierMessage {
+    message!(OutlierMessage {
         interval: plan.interval.map(duration),
         base_ejection_time: plan.base_ejection_time.map(duration),
         max_ejection_time: plan.max_ejection_time.map(duration),
@@ -247,48 +238,45 @@ fn outliers(plan: &OutlierDetectionPlan) -> OutlierMessage {
         failure_percentage_threshold: share.and_then(|s| s.threshold).map(uint),
         enforcing_failure_percentage: on(plan.failure_percentage.is_some()),
         enforcing_failure_percentage_local_origin: on(share.is_some()),
-        ..OutlierMessage::default()
-    }
+    })
 }
 
 fn http(name: &str, plan: &UpstreamHttp, cluster: &ClusterPlan) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
     let breaker = &cluster.breaker;
-    let http2 = || Http2ProtocolOptions {
-        connection_keepalive: plan.pings.map(|pings| KeepaliveSettings {
-            interval: Some(duration(pings.interval)),
-            timeout: Some(duration(pings.timeout)),
-            connection_idle_interval: pings.after_idle.map(duration),
-            ..KeepaliveSettings::default()
-        }),
-        ..defaults::http2_client(cluster, plan.window)
+    let http2 = || {
+        message!(Http2ProtocolOptions {
+            connection_keepalive: plan.pings.map(|pings| message!(KeepaliveSettings {
+                interval: Some(duration(pings.interval)),
+                timeout: Some(duration(pings.timeout)),
+                connection_idle_interval: pings.after_idle.map(duration),
+            })),
+            ..defaults::http2_client(cluster, plan.window)
+        })
     };
     let explicit = |protocol| {
-        UpstreamProtocolOptions::ExplicitHttpConfig(ExplicitHttpConfig {
+        UpstreamProtocolOptions::ExplicitHttpConfig(message!(ExplicitHttpConfig {
             protocol_config: Some(protocol),
-        })
+        }))
     };
     let protocol = match plan.version {
         HttpVersion::Http1 => explicit(ProtocolConfig::HttpProtocolOptions(defaults::http1())),
         HttpVersion::Http2 => explicit(ProtocolConfig::Http2ProtocolOptions(http2())),
-        HttpVersion::OfCaller => UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
+        HttpVersion::OfCaller => UpstreamProtocolOptions::UseDownstreamProtocolConfig(message!(UseDownstreamHttpConfig {
             http_protocol_options: Some(defaults::http1()),
             http2_protocol_options: Some(http2()),
-            ..UseDownstreamHttpConfig::default()
-        }),
+        })),
     };
     let ignores_application = breaker.outliers.as_ref().is_some_and(|outliers| outliers.ignores_application);
-    let options = HttpProtocolOptions {
+    let options = message!(HttpProtocolOptions {
         http_filters: http_filters(name, cluster),
         outlier_detection: ignores_application.then(retry_marks::only_unreachable),
-        common_http_protocol_options: Some(Common {
+        common_http_protocol_options: Some(message!(Common {
             idle_timeout: plan.idle_timeout.map(duration),
             max_stream_duration: plan.max_stream_duration.map(duration),
             max_connection_duration: plan.max_connection_duration.map(duration),
-            ..Common::default()
-        }),
+        })),
         upstream_protocol_options: Some(protocol),
-        ..HttpProtocolOptions::default()
-    };
+    });
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
 }
 
@@ -309,14 +297,13 @@ fn http_filters(name: &str, cluster: &ClusterPlan) -> Vec<HttpFilter> {
 /// ingress. Envoy then uses the endpoint's hostname as the SNI.
 fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
     let accept = plan.sans.iter().cloned().map(TextMatch::Exact);
-    let context = UpstreamTlsContext {
+    let context = message!(UpstreamTlsContext {
         sni: plan.sni.clone(),
         auto_host_sni: has_lanes,
         common_tls_context: Some(mesh_tls(&plan.identity, &plan.trust, &plan.terms, accept, &[ALPN])),
-        ..UpstreamTlsContext::default()
-    };
-    TransportSocket {
+    });
+    message!(TransportSocket {
         name: "envoy.transport_sockets.tls".into(),
         config_type: Some(ConfigType::TypedConfig(pack_any(context))),
-    }
+    })
 }

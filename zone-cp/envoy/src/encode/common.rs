@@ -28,6 +28,7 @@ use envoy_types::pb::{
 };
 use ursa_model::kind::mesh_external_service::TlsVersion;
 use ursa_zone_world::addresses::IpAndPort;
+use ursa_zone_xds::message;
 
 use crate::{
     names,
@@ -36,60 +37,54 @@ use crate::{
 
 /// Returns the config source for everything from the control plane: the ADS stream.
 pub(super) fn ads() -> ConfigSource {
-    ConfigSource {
+    message!(ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
-        config_source_specifier: Some(ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
-        ..ConfigSource::default()
-    }
+        config_source_specifier: Some(ConfigSourceSpecifier::Ads(AggregatedConfigSource::default())),
+    })
 }
 
 /// Builds a reference to the secret `name`, which Envoy gets from the control plane over SDS.
 pub(crate) fn sds(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig {
+    message!(SdsSecretConfig {
         name: name.into(),
         sds_config: Some(ads()),
-    }
+    })
 }
 
 fn spire_agent() -> ConfigSource {
-    let agent = GrpcService {
-        target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
+    let agent = message!(GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(message!(EnvoyGrpc {
             cluster_name: names::SPIRE_AGENT.into(),
-            ..EnvoyGrpc::default()
-        })),
-        ..GrpcService::default()
-    };
-    ConfigSource {
+        }))),
+    });
+    message!(ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
-        config_source_specifier: Some(ConfigSourceSpecifier::ApiConfigSource(ApiConfigSource {
+        config_source_specifier: Some(ConfigSourceSpecifier::ApiConfigSource(message!(ApiConfigSource {
             api_type: ApiType::Grpc.into(),
             transport_api_version: ApiVersion::V3.into(),
             grpc_services: vec![agent],
-            ..ApiConfigSource::default()
-        })),
-        ..ConfigSource::default()
-    }
+        }))),
+    })
 }
 
 pub(super) fn address(socket: &IpAndPort) -> Address {
-    Address {
+    message!(Address {
         address: Some(address::Address::SocketAddress(ip_and_port(socket))),
-    }
+    })
 }
 
 pub(super) fn range(address: &str, bits: u32) -> CidrRange {
-    CidrRange {
+    message!(CidrRange {
         address_prefix: address.into(),
         prefix_len: Some(uint(bits)),
-    }
+    })
 }
 
 pub(super) fn ip_and_port(socket: &IpAndPort) -> SocketAddress {
-    SocketAddress {
+    message!(SocketAddress {
         address: socket.ip.to_string(),
         port_specifier: Some(socket_address::PortSpecifier::PortValue(u32::from(socket.port))),
-        ..SocketAddress::default()
-    }
+    })
 }
 
 /// Upper limit of durations sent to Envoy: 285 years. A policy may ask for 292 years (64 bits of nanoseconds), which Envoy rejects.
@@ -97,82 +92,74 @@ const LONGEST: Duration = Duration::from_secs(9_000_000_000);
 
 pub(crate) fn duration(d: Duration) -> protobuf::Duration {
     let d = d.min(LONGEST);
-    protobuf::Duration {
+    message!(protobuf::Duration {
         seconds: i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
         nanos: i32::try_from(d.subsec_nanos()).unwrap_or(0),
-    }
+    })
 }
 
 /// Builds a reference to the gRPC service behind a cluster.
 pub(crate) fn grpc(cluster: &str) -> GrpcService {
-    GrpcService {
-        target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
+    message!(GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(message!(EnvoyGrpc {
             cluster_name: cluster.into(),
-            ..EnvoyGrpc::default()
-        })),
-        ..GrpcService::default()
-    }
+        }))),
+    })
 }
 
 pub(crate) fn uint(value: u32) -> protobuf::UInt32Value {
-    protobuf::UInt32Value { value }
+    message!(protobuf::UInt32Value { value })
 }
 
 pub(crate) fn boolean(value: bool) -> protobuf::BoolValue {
-    protobuf::BoolValue { value }
+    message!(protobuf::BoolValue { value })
 }
 
 pub(crate) fn inline_text(text: &str) -> DataSource {
-    DataSource {
+    message!(DataSource {
         specifier: Some(data_source::Specifier::InlineString(text.into())),
-        ..DataSource::default()
-    }
+    })
 }
 
 pub(super) fn file(path: &str) -> DataSource {
-    DataSource {
+    message!(DataSource {
         specifier: Some(data_source::Specifier::Filename(path.into())),
-        ..DataSource::default()
-    }
+    })
 }
 
 /// Builds the address of a Unix socket.
 pub(super) fn pipe(path: &str) -> Address {
-    Address {
-        address: Some(address::Address::Pipe(Pipe {
+    message!(Address {
+        address: Some(address::Address::Pipe(message!(Pipe {
             path: path.into(),
             mode: 0,
-        })),
-    }
+        }))),
+    })
 }
 
 /// Encodes a share that is given in millionths.
 pub(crate) fn fraction(millionths: u32) -> RuntimeFractionalPercent {
-    RuntimeFractionalPercent {
-        default_value: Some(FractionalPercent {
+    message!(RuntimeFractionalPercent {
+        default_value: Some(message!(FractionalPercent {
             numerator: millionths,
             denominator: DenominatorType::Million.into(),
-        }),
+        })),
         runtime_key: String::new(),
-    }
+    })
 }
 
 pub(crate) fn regex(pattern: &str) -> RegexMatcher {
-    RegexMatcher {
-        regex: pattern.into(),
-        ..RegexMatcher::default()
-    }
+    message!(RegexMatcher { regex: pattern.into() })
 }
 
 pub(crate) fn text(test: &TextMatch) -> StringMatcher {
-    StringMatcher {
+    message!(StringMatcher {
         match_pattern: Some(match test {
             TextMatch::Exact(t) => MatchPattern::Exact(t.clone()),
             TextMatch::Prefix(t) => MatchPattern::Prefix(t.clone()),
             TextMatch::Regex(t) => MatchPattern::SafeRegex(regex(t)),
         }),
-        ..StringMatcher::default()
-    }
+    })
 }
 
 /// Builds metadata with these tags under each of the namespaces.
@@ -182,17 +169,16 @@ pub(super) fn metadata(namespaces: &[&str], tags: &BTreeMap<String, String>) -> 
         .map(|(k, v)| {
             (
                 k.clone(),
-                protobuf::Value {
+                message!(protobuf::Value {
                     kind: Some(protobuf::value::Kind::StringValue(v.clone())),
-                },
+                }),
             )
         })
         .collect();
-    let tags = protobuf::Struct { fields };
-    Metadata {
+    let tags = message!(protobuf::Struct { fields });
+    message!(Metadata {
         filter_metadata: namespaces.iter().map(|n| ((*n).into(), tags.clone())).collect(),
-        ..Metadata::default()
-    }
+    })
 }
 
 pub(super) fn tls_version(version: TlsVersion) -> i32 {
@@ -219,35 +205,32 @@ pub(super) fn mesh_tls(
     alpn: &[&str],
 ) -> CommonTlsContext {
     let source = if trust == names::SPIRE_BUNDLES { spire_agent } else { ads };
-    let sds = |name: &str| SdsSecretConfig {
-        name: name.into(),
-        sds_config: Some(source()),
+    let sds = |name: &str| {
+        message!(SdsSecretConfig {
+            name: name.into(),
+            sds_config: Some(source()),
+        })
     };
-    CommonTlsContext {
-        tls_params: Some(TlsParameters {
+    message!(CommonTlsContext {
+        tls_params: Some(message!(TlsParameters {
             tls_minimum_protocol_version: tls_version(terms.oldest),
             tls_maximum_protocol_version: tls_version(terms.newest),
             cipher_suites: terms.ciphers.iter().map(|cipher| cipher.as_str().into()).collect(),
-            ..TlsParameters::default()
-        }),
+        })),
         tls_certificate_sds_secret_configs: vec![sds(identity)],
         alpn_protocols: alpn.iter().map(|p| (*p).into()).collect(),
-        validation_context_type: Some(ValidationContextType::CombinedValidationContext(
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(message!(
             CombinedCertificateValidationContext {
-                default_validation_context: Some(CertificateValidationContext {
+                default_validation_context: Some(message!(CertificateValidationContext {
                     match_typed_subject_alt_names: accept
-                        .map(|t| SubjectAltNameMatcher {
+                        .map(|t| message!(SubjectAltNameMatcher {
                             san_type: SanType::Uri.into(),
                             matcher: Some(text(&t)),
-                            ..Default::default()
-                        })
+                        }))
                         .collect(),
-                    ..CertificateValidationContext::default()
-                }),
+                })),
                 validation_context_sds_secret_config: Some(sds(trust)),
-                ..CombinedCertificateValidationContext::default()
-            },
-        )),
-        ..CommonTlsContext::default()
-    }
+            }
+        ),)),
+    })
 }

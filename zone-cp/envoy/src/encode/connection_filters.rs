@@ -33,6 +33,7 @@ use envoy_types::{
     util::pack_any,
 };
 use prost::{Message, Name};
+use ursa_zone_xds::message;
 
 use super::{caller, lingering, listener::http_filter, predicate, refusal};
 use crate::plan::listener::HttpConnectionManagerPlan;
@@ -52,9 +53,9 @@ pub(super) fn filter(http: &HttpConnectionManagerPlan) -> HttpFilter {
         ("content-type", r"application/grpc\C*"),
     ];
     let not_chunked = predicate::join(not_chunked.map(|(name, regex)| header(name, regex)).into(), MatchType::OrMatcher);
-    let chunked = Predicate {
+    let chunked = message!(Predicate {
         match_type: not_chunked.map(|any| MatchType::NotMatcher(Box::new(any))),
-    };
+    });
     let uploads = vec![header("content-length", LARGE_BODY), chunked];
     // Only the first match runs, so each has the filters of the later ones.
     let of_undelivered = Vec::from_iter(http.drains_undelivered.then(refusal::drain_connection));
@@ -68,50 +69,50 @@ pub(super) fn filter(http: &HttpConnectionManagerPlan) -> HttpFilter {
         .drains_undelivered
         .then(|| run(Some(refusal::is_undelivered()), of_undelivered));
     let matchers = login.into_iter().chain([upload]).chain(undelivered).collect();
-    let composite = Composite {
-        matcher: Some(Matcher {
-            matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
-            ..Matcher::default()
-        }),
-        ..Composite::default()
-    };
+    let composite = message!(Composite {
+        matcher: Some(message!(Matcher {
+            matcher_type: Some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
+        })),
+    });
     http_filter(FILTER, pack_any(composite))
 }
 
 /// Builds the filter that gives a request a pool of upstream connections that only its caller's connection uses. Envoy keys its pools by
 /// the hashable filter state that a request shares with the upstream. Source: Envoy, "Sharing data between filters".
 fn own_connections() -> TypedExtensionConfig {
-    let pool = FilterStateValue {
+    let pool = message!(FilterStateValue {
         factory_key: "envoy.hashable_string".into(),
         shared_with_upstream: SharedWithUpstream::Once.into(),
         ..caller::value("ursa.caller.connection", "%CONNECTION_ID%")
-    };
-    TypedExtensionConfig {
+    });
+    message!(TypedExtensionConfig {
         name: "ursa.own_connections".into(),
-        typed_config: Some(pack_any(SetState {
+        typed_config: Some(pack_any(message!(SetState {
             on_request_headers: vec![pool],
-            ..SetState::default()
-        })),
-    }
+        }))),
+    })
 }
 
 fn header(name: &str, regex: &str) -> Predicate {
-    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+    let pattern = MatchPattern::SafeRegex(message!(RegexMatcher {
         regex: regex.into(),
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    });
-    predicate::single(name, pack_any(HttpRequestHeaderMatchInput { header_name: name.into() }), pattern)
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+    }));
+    predicate::single(
+        name,
+        pack_any(message!(HttpRequestHeaderMatchInput { header_name: name.into() })),
+        pattern,
+    )
 }
 
 fn run(predicate: Option<Predicate>, filters: Vec<TypedExtensionConfig>) -> FieldMatcher {
-    let action = ExecuteFilterAction {
-        filter_chain: Some(FilterChainConfiguration { typed_config: filters }),
-        ..ExecuteFilterAction::default()
-    };
-    FieldMatcher {
+    let action = message!(ExecuteFilterAction {
+        filter_chain: Some(message!(FilterChainConfiguration { typed_config: filters })),
+    });
+    message!(FieldMatcher {
         predicate,
         on_match: Some(predicate::act("run", pack_any(action))),
-    }
+    })
 }
 
 /// Takes the filter out of an encoded listener, and returns both. A MeshProxyPatch must not see the filter: it finds filters by their index,

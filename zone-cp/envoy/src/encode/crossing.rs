@@ -35,6 +35,7 @@ use envoy_types::{
 };
 use sha2::{Digest, Sha256};
 use ursa_zone_world::addresses::IpAndPort;
+use ursa_zone_xds::message;
 
 use super::common::{inline_text, uint};
 use crate::plan::{
@@ -64,12 +65,11 @@ const TCP_USER_TIMEOUT: (i64, i64) = (6, 18);
 const TCP_NOTSENT_LOWAT: (i64, i64) = (6, 25);
 
 fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
-    SocketOption {
+    message!(SocketOption {
         level,
         name,
         value: Some(socket_option::Value::IntValue(value.into())),
-        ..SocketOption::default()
-    }
+    })
 }
 
 /// Adds TCP keep-alive to a cluster that makes TCP connections. The proxy answers the keep-alive probes of its application, so only its own
@@ -81,14 +81,13 @@ pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::ClusterPlan) {
     if matches!(cluster.members, ClusterDiscovery::Pipe(_) | ClusterDiscovery::Nobody) {
         return;
     }
-    message.upstream_connection_options = Some(UpstreamConnectionOptions {
-        tcp_keepalive: Some(TcpKeepalive {
+    message.upstream_connection_options = Some(message!(UpstreamConnectionOptions {
+        tcp_keepalive: Some(message!(TcpKeepalive {
             keepalive_time: Some(uint(KEEPALIVE_IDLE)),
             keepalive_interval: Some(uint(KEEPALIVE_INTERVAL)),
             keepalive_probes: Some(uint(KEEPALIVE_PROBES)),
-        }),
-        ..UpstreamConnectionOptions::default()
-    });
+        })),
+    }));
     if let Some(timeout) = cluster.http.as_ref().and_then(|http| http.pings?.ack_timeout) {
         let milliseconds = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let bind = message.upstream_bind_config.get_or_insert_default();
@@ -148,14 +147,12 @@ pub(super) fn lane_address(ingress: &IpAndPort, lane: &str) -> IpAndPort {
 /// Builds the custom TLV field of a PROXY protocol header that states the purpose of a connection. `zone-ingress/src/tunnels/header.rs`
 /// reads it.
 pub(super) fn purpose(format: &str) -> TlvEntry {
-    TlvEntry {
+    message!(TlvEntry {
         r#type: 0xE0,
-        format_string: Some(SubstitutionFormatString {
+        format_string: Some(message!(SubstitutionFormatString {
             format: Some(Format::TextFormatSource(inline_text(format))),
-            ..SubstitutionFormatString::default()
-        }),
-        ..TlvEntry::default()
-    }
+        })),
+    })
 }
 
 /// Builds the network filter that stores, under `key`, the position of a connection's SNI on a hash ring.
@@ -164,17 +161,14 @@ pub(super) fn purpose(format: &str) -> TlvEntry {
 /// (`source/extensions/load_balancing_policies/ring_hash/ring_hash_lb.cc`). The filter appends the same `_0` to the SNI. So a connection
 /// whose SNI equals a host's `hash_key` reaches that host. Any other connection reaches the next host on the ring.
 pub(crate) fn ring_position(key: &&str) -> Any {
-    let value = FilterStateValue {
+    let value = message!(FilterStateValue {
         key: Some(Key::ObjectKey((*key).into())),
         factory_key: "envoy.hashable_string".into(),
-        value: Some(Value::FormatString(SubstitutionFormatString {
+        value: Some(Value::FormatString(message!(SubstitutionFormatString {
             format: Some(Format::TextFormatSource(inline_text("%REQUESTED_SERVER_NAME%_0"))),
-            ..SubstitutionFormatString::default()
-        })),
-        ..FilterStateValue::default()
-    };
-    pack_any(Config {
+        }))),
+    });
+    pack_any(message!(Config {
         on_new_connection: vec![value],
-        ..Config::default()
-    })
+    }))
 }

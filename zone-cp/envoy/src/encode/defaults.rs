@@ -44,6 +44,7 @@ use envoy_types::pb::{
 };
 use serde_json::Value;
 use ursa_policy::defaults::CONNECTION_LIMIT;
+use ursa_zone_xds::message;
 
 use super::common::{boolean, duration, text, uint};
 use crate::plan::{
@@ -138,39 +139,34 @@ pub(crate) fn runtime(values: &mut Value, counts_early_resets: bool) {
 pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager {
     let is_gateway = http.public.is_some();
     let headers_timeout = Some(http.request_headers_timeout).filter(|timeout| !timeout.is_zero());
-    HttpConnectionManager {
+    message!(HttpConnectionManager {
         delayed_close_timeout: http.peer.map(|_| duration(DELAYED_CLOSE)),
         drain_timeout: http.peer.map(|_| duration(DRAIN_TIMEOUT)),
         request_headers_timeout: headers_timeout.or(is_gateway.then_some(SLOW_CLIENT)).map(duration),
         // At a sidecar, only the client closes an idle connection. With timers on both sides, a close could race with a new request.
-        common_http_protocol_options: Some(HttpProtocolOptions {
+        common_http_protocol_options: Some(message!(HttpProtocolOptions {
             idle_timeout: Some(duration(if is_gateway { GATEWAY_IDLE } else { Duration::ZERO })),
-            ..HttpProtocolOptions::default()
-        }),
+        })),
         // Accept HTTP/1.0, because nginx uses it for its upstreams by default.
-        http_protocol_options: Some(Http1ProtocolOptions {
+        http_protocol_options: Some(message!(Http1ProtocolOptions {
             accept_http_10: true,
             allow_custom_methods: true,
             default_host_for_http_10: HOST_OF_HTTP_1_0.into(),
             ignore_http_11_upgrade: OFFERED_UPGRADES.map(|offer| text(&TextMatch::Prefix(offer.into()))).into(),
             ..http1()
-        }),
+        })),
         http2_protocol_options: Some(if is_gateway { http2_gateway() } else { http2_server(http) }),
-        ..HttpConnectionManager::default()
-    }
+    })
 }
 
 /// Returns the HTTP/1 options of both sides of a proxy. By default, Envoy drops trailers.
 pub(super) fn http1() -> Http1ProtocolOptions {
-    Http1ProtocolOptions {
-        enable_trailers: true,
-        ..Http1ProtocolOptions::default()
-    }
+    message!(Http1ProtocolOptions { enable_trailers: true })
 }
 
 fn http2(window: Option<u32>, is_trusted: bool) -> Http2ProtocolOptions {
     let small_frames = is_trusted.then(|| uint(SMALL_FRAMES));
-    Http2ProtocolOptions {
+    message!(Http2ProtocolOptions {
         initial_stream_window_size: window.map(uint),
         initial_connection_window_size: window.map(|_| uint(CONNECTION_WINDOW)),
         max_outbound_frames: Some(uint(QUEUED_FRAMES)),
@@ -180,30 +176,29 @@ fn http2(window: Option<u32>, is_trusted: bool) -> Http2ProtocolOptions {
         max_consecutive_inbound_frames_with_empty_payload: small_frames,
         max_inbound_priority_frames_per_stream: small_frames,
         max_inbound_window_update_frames_per_data_frame_sent: small_frames,
-        ..Http2ProtocolOptions::default()
-    }
+    })
 }
 
 /// Returns the HTTP/2 options of the connections that a proxy opens to the hosts of a cluster.
 pub(super) fn http2_client(cluster: &ClusterPlan, window: u32) -> Http2ProtocolOptions {
     let peer = cluster.peer();
-    Http2ProtocolOptions {
+    message!(Http2ProtocolOptions {
         max_concurrent_streams: (peer != ProxyPeerKind::Proxy).then(|| uint(STREAMS_TO_A_SERVER)),
         ..http2(Some(window), peer != ProxyPeerKind::Stranger)
-    }
+    })
 }
 
 /// Returns the HTTP/2 options of a connection that a sidecar or an egress accepts.
 fn http2_server(http: &HttpConnectionManagerPlan) -> Http2ProtocolOptions {
     let is_stranger = http.peer == Some(ProxyPeerKind::Stranger);
-    let cancelled = Some(UInt64Value {
+    let cancelled = Some(message!(UInt64Value {
         value: if is_stranger {
             STRANGERS_CANCELLED_STREAMS
         } else {
             CANCELLED_STREAMS
         },
-    });
-    Http2ProtocolOptions {
+    }));
+    message!(Http2ProtocolOptions {
         // Between proxies, which speak HTTP/2, a WebSocket is an extended CONNECT (RFC 8441).
         allow_connect: true,
         // Most gRPC clients use one connection, and wait when it has no free stream.
@@ -213,18 +208,17 @@ fn http2_server(http: &HttpConnectionManagerPlan) -> Http2ProtocolOptions {
         // Only the codec nghttp2 limits the rate of resets.
         use_oghttp2_codec: is_stranger.then(|| boolean(false)),
         ..http2(http.window, http.peer.is_some() && !is_stranger)
-    }
+    })
 }
 
 /// Returns the HTTP/2 options of a gateway, which keeps all of Envoy's protections against floods. It leaves `allow_connect` off, so that
 /// browsers open WebSockets over HTTP/1.1. Over HTTP/2 they send no `sec-websocket-key`, which services need.
 fn http2_gateway() -> Http2ProtocolOptions {
-    Http2ProtocolOptions {
+    message!(Http2ProtocolOptions {
         max_concurrent_streams: Some(uint(GATEWAY_STREAMS)),
         initial_stream_window_size: Some(uint(GATEWAY_WINDOW)),
         initial_connection_window_size: Some(uint(2 * GATEWAY_WINDOW)),
-        ..Http2ProtocolOptions::default()
-    }
+    })
 }
 
 /// Returns the retries of a sidecar or an egress towards an HTTP/2 server. The server has not read a stream that it refuses
@@ -249,21 +243,18 @@ pub(super) fn circuit_breakers(CircuitBreakerPlan { limits, budget, .. }: &Circu
         (RETRY_PERCENT, MIN_RETRIES)
     };
     let or_lifted = |limit: Option<u32>| Some(uint(limit.unwrap_or(CONNECTION_LIMIT)));
-    CircuitBreakers {
-        thresholds: vec![Thresholds {
+    message!(CircuitBreakers {
+        thresholds: vec![message!(Thresholds {
             max_connections: or_lifted(limits.max_connections),
             max_connection_pools: limits.max_connection_pools.map(uint),
             max_pending_requests: or_lifted(limits.max_pending_requests),
             max_requests: or_lifted(limits.max_requests),
             max_retries: limits.max_retries.map(uint),
-            retry_budget: limits.max_retries.is_none().then(|| RetryBudget {
-                budget_percent: Some(Percent { value: percent }),
+            retry_budget: limits.max_retries.is_none().then(|| message!(RetryBudget {
+                budget_percent: Some(message!(Percent { value: percent })),
                 min_retry_concurrency: Some(uint(minimum)),
-                ..RetryBudget::default()
-            }),
+            })),
             track_remaining: true,
-            ..Thresholds::default()
-        }],
-        ..CircuitBreakers::default()
-    }
+        })],
+    })
 }

@@ -10,6 +10,7 @@ use envoy_types::pb::envoy::config::{
     },
 };
 use ursa_zone_world::addresses::IpAndPort;
+use ursa_zone_xds::message;
 
 use super::common::{address, metadata, uint};
 use crate::plan::{
@@ -24,29 +25,25 @@ const TRANSPORT: &str = "envoy.transport_socket_match";
 
 /// Encodes the endpoints. With `has_labels`, all tags are in both namespaces, where Kuma has them and where patches expect them.
 pub(super) fn encode(name: &str, endpoints: &LoadAssignmentPlan, has_labels: bool) -> ClusterLoadAssignment {
-    ClusterLoadAssignment {
+    message!(ClusterLoadAssignment {
         cluster_name: name.into(),
         endpoints: endpoints.groups.iter().map(|one| group(one, has_labels)).collect(),
-        policy: endpoints.overprovisioning.map(|factor| Policy {
+        policy: endpoints.overprovisioning.map(|factor| message!(Policy {
             overprovisioning_factor: Some(uint(factor)),
-            ..Policy::default()
-        }),
-        ..ClusterLoadAssignment::default()
-    }
+        })),
+    })
 }
 
 fn group(group: &LocalityGroup, has_labels: bool) -> LocalityLbEndpoints {
-    LocalityLbEndpoints {
-        locality: Some(Locality {
+    message!(LocalityLbEndpoints {
+        locality: Some(message!(Locality {
             zone: group.zone.clone(),
             sub_zone: group.sub_zone.clone(),
-            ..Locality::default()
-        }),
+        })),
         priority: group.priority,
         load_balancing_weight: group.weight.map(uint),
         lb_endpoints: group.endpoints.iter().map(|one| host(one, has_labels)).collect(),
-        ..LocalityLbEndpoints::default()
-    }
+    })
 }
 
 fn host(endpoint: &EndpointPlan, has_labels: bool) -> LbEndpoint {
@@ -55,27 +52,26 @@ fn host(endpoint: &EndpointPlan, has_labels: bool) -> LbEndpoint {
         .lane_id()
         .map(|lane| super::crossing::lane_address(&endpoint.socket, &lane));
     let mut addresses = lane.iter().chain([&endpoint.socket]).chain(&other).map(address);
-    let message = EndpointMessage {
+    let message = message!(EndpointMessage {
         address: addresses.next(),
-        additional_addresses: addresses.map(|address| AdditionalAddress { address: Some(address) }).collect(),
+        additional_addresses: addresses
+            .map(|address| message!(AdditionalAddress { address: Some(address) }))
+            .collect(),
         hostname: endpoint.lane.clone().unwrap_or_default(),
         // Give health checks the real address. By default they use the endpoint's first address, which is a dummy for an instance behind an
         // ingress.
-        health_check_config: (lane.is_some() || endpoint.skips_health_check).then(|| HealthCheckConfig {
+        health_check_config: (lane.is_some() || endpoint.skips_health_check).then(|| message!(HealthCheckConfig {
             address: lane.as_ref().map(|_| address(&endpoint.socket)),
             disable_active_health_check: endpoint.skips_health_check,
-            ..HealthCheckConfig::default()
-        }),
-        ..EndpointMessage::default()
-    };
+        })),
+    });
     let namespaces: &[&str] = match has_labels || endpoint.tags.contains_key(PLAIN_TEXT.0) {
         true => &[BALANCER, TRANSPORT],
         false => &[BALANCER],
     };
-    LbEndpoint {
+    message!(LbEndpoint {
         load_balancing_weight: Some(uint(endpoint.weight)),
         metadata: (!endpoint.tags.is_empty()).then(|| metadata(namespaces, &endpoint.tags)),
         host_identifier: Some(HostIdentifier::Endpoint(message)),
-        ..LbEndpoint::default()
-    }
+    })
 }

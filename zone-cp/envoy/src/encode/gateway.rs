@@ -26,6 +26,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use super::{
     common::{boolean, duration, sds, uint},
@@ -43,10 +44,9 @@ pub(super) fn listener(mut message: Listener, transport: ListenerTransport) -> L
         message.socket_options.clear();
         // Each of Envoy's workers needs a socket of its own for UDP.
         message.enable_reuse_port = Some(boolean(true));
-        message.udp_listener_config = Some(UdpListenerConfig {
+        message.udp_listener_config = Some(message!(UdpListenerConfig {
             quic_options: Some(QuicProtocolOptions::default()),
-            ..UdpListenerConfig::default()
-        });
+        }));
         for matching in message
             .filter_chains
             .iter_mut()
@@ -60,11 +60,10 @@ pub(super) fn listener(mut message: Listener, transport: ListenerTransport) -> L
         chain.transport_socket_connect_timeout = Some(duration(SLOW_CLIENT));
     }
     if transport == ListenerTransport::ProxyProtocol {
-        let filter = ListenerFilter {
+        let filter = message!(ListenerFilter {
             name: "envoy.filters.listener.proxy_protocol".into(),
             config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(ProxyProtocol::default()))),
-            ..ListenerFilter::default()
-        };
+        });
         message.listener_filters.insert(0, filter);
     }
     message
@@ -76,30 +75,27 @@ pub(super) fn tls(plan: &GatewayTlsPlan) -> TransportSocket {
     } else {
         &[]
     };
-    let context = DownstreamTlsContext {
-        common_tls_context: Some(CommonTlsContext {
+    let context = message!(DownstreamTlsContext {
+        common_tls_context: Some(message!(CommonTlsContext {
             tls_certificate_sds_secret_configs: plan.certificates.iter().map(|name| sds(name)).collect(),
             alpn_protocols: offered.iter().map(|protocol| (*protocol).to_owned()).collect(),
-            ..CommonTlsContext::default()
-        }),
-        ..DownstreamTlsContext::default()
-    };
+        })),
+    });
     let (name, config) = match plan.carries {
         TlsInnerProtocol::Bytes | TlsInnerProtocol::Http => ("envoy.transport_sockets.tls", pack_any(context)),
         TlsInnerProtocol::Http3 => {
-            let quic = QuicDownstreamTransport {
+            let quic = message!(QuicDownstreamTransport {
                 downstream_tls_context: Some(context),
                 // Disable TLS early data (0-RTT), because an attacker can replay it.
                 enable_early_data: Some(boolean(false)),
-                ..QuicDownstreamTransport::default()
-            };
+            });
             ("envoy.transport_sockets.quic", pack_any(quic))
         }
     };
-    TransportSocket {
+    message!(TransportSocket {
         name: name.into(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
-    }
+    })
 }
 
 pub(super) fn manager(message: HttpConnectionManager, plan: &GatewayHttpPlan) -> HttpConnectionManager {
@@ -113,11 +109,13 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &GatewayHttpPlan) ->
         // Drop headers with underscores, because CGI, WSGI and PHP read `x_user` as `x-user`.
         false => HeadersWithUnderscoresAction::DropHeader,
     };
-    let upgrade = |protocol: &String| UpgradeConfig {
-        upgrade_type: protocol.clone(),
-        ..UpgradeConfig::default()
+    let upgrade = |protocol: &String| {
+        message!(UpgradeConfig {
+            upgrade_type: protocol.clone(),
+        })
     };
-    HttpConnectionManager {
+    let common = message.common_http_protocol_options.unwrap_or_default();
+    message!(HttpConnectionManager {
         codec_type: if plan.http3 { CodecType::Http3 } else { CodecType::Auto }.into(),
         http3_protocol_options: plan.http3.then(Http3ProtocolOptions::default),
         use_remote_address: Some(boolean(true)),
@@ -128,10 +126,10 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &GatewayHttpPlan) ->
         path_with_escaped_slashes_action: escaped_slashes.into(),
         strip_trailing_host_dot: true,
         server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
-        common_http_protocol_options: Some(HttpProtocolOptions {
+        common_http_protocol_options: Some(message!(HttpProtocolOptions {
             headers_with_underscores_action: underscores.into(),
-            ..message.common_http_protocol_options.unwrap_or_default()
-        }),
+            ..common
+        })),
         ..message
-    }
+    })
 }

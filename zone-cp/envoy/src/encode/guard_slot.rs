@@ -12,6 +12,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use crate::plan::FilterExtension;
 
@@ -31,13 +32,15 @@ pub(crate) fn filled(slot: &'static str, filters: Vec<FilterExtension>) -> Optio
 }
 
 fn chain(filters: &[FilterExtension]) -> Any {
-    let filter = |filter: &FilterExtension| TypedExtensionConfig {
-        name: filter.name.into(),
-        typed_config: Some(filter.message()),
+    let filter = |filter: &FilterExtension| {
+        message!(TypedExtensionConfig {
+            name: filter.name.into(),
+            typed_config: Some(filter.message()),
+        })
     };
-    pack_any(FilterChainConfigPerRoute {
-        filter_chain: Some(FilterChain {
+    pack_any(message!(FilterChainConfigPerRoute {
+        filter_chain: Some(message!(FilterChain {
             filters: filters.iter().map(filter).collect(),
-        }),
-    })
+        })),
+    }))
 }

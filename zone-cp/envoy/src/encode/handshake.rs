@@ -17,6 +17,7 @@ use ursa_model::kind::{
     caller::{SpiffeIdMatch, SpiffeIdMatchType},
     mesh_traffic_permission::PermissionMatch,
 };
+use ursa_zone_xds::message;
 
 use super::{
     caller::{self, CALLER_ID},
@@ -98,14 +99,16 @@ pub(super) fn choose_by(expression: &str) -> Any {
 /// Builds the logger that adds connections denied at the handshake to the `rbac.denied` counter.
 /// The RBAC filter never sees these connections.
 pub(super) fn denials(tcp: &TcpProxy) -> Option<AccessLog> {
-    let flags = ResponseFlagFilter {
+    let flags = message!(ResponseFlagFilter {
         flags: vec!["NC".into(), "NR".into()],
-    };
-    tcp.decides_at_handshake.then(|| AccessLog {
-        filter: Some(AccessLogFilter {
-            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
-        }),
-        ..outcomes::logger((&tcp.stat_prefix, 1), "rbac.denied", Vec::new())
+    });
+    tcp.decides_at_handshake.then(|| {
+        message!(AccessLog {
+            filter: Some(message!(AccessLogFilter {
+                filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
+            })),
+            ..outcomes::logger((&tcp.stat_prefix, 1), "rbac.denied", Vec::new())
+        })
     })
 }
 

@@ -25,6 +25,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_external_service::TlsVersion;
+use ursa_zone_xds::message;
 
 use super::{
     cluster::ALPN,
@@ -59,63 +60,61 @@ pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &ClusterPlan)
         let accept = tls.sans.iter().cloned().map(TextMatch::Exact);
         let mut common = mesh_tls(&tls.identity, &tls.trust, &tls.terms, accept, &[ALPN]);
         common.tls_certificate_sds_secret_configs.clear();
-        let context = UpstreamTlsContext {
+        let context = message!(UpstreamTlsContext {
             sni: tls.sni.clone(),
             auto_host_sni: cluster.leg == Some(CrossZoneHop::ToIngress),
             common_tls_context: Some(common),
-            ..UpstreamTlsContext::default()
-        };
+        });
         ("envoy.transport_sockets.tls", pack_any(context))
     } else {
         ("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer::default()))
     };
     // The metadata of endpoints has only strings, so no call can match a boolean and get this socket.
     let kind = Some(Kind::BoolValue(true));
-    let criteria = Struct {
-        fields: [(PROXY_ONLY.to_owned(), Value { kind })].into(),
-    };
+    let criteria = message!(Struct {
+        fields: [(PROXY_ONLY.to_owned(), message!(Value { kind }))].into(),
+    });
     for check in &mut message.health_checks {
         check.transport_socket_match_criteria = Some(criteria.clone());
         // The proxy closes the connection, so each check needs a new one.
         check.reuse_connection = Some(boolean(false));
     }
-    message.transport_socket_matches.push(TransportSocketMatch {
+    message.transport_socket_matches.push(message!(TransportSocketMatch {
         name: PROXY_ONLY.into(),
         r#match: Some(criteria),
-        transport_socket: Some(TransportSocket {
+        transport_socket: Some(message!(TransportSocket {
             name: name.into(),
             config_type: Some(ConfigType::TypedConfig(config)),
-        }),
-    });
+        })),
+    }));
 }
 
 /// Builds the TLS settings of an ingress' check. An ingress has no trust bundle, and needs none: the check sends no data, and the callers
 /// verify the instance themselves.
 fn anonymous_tls() -> UpstreamTlsContext {
-    let tls_params = Some(TlsParameters {
+    let tls_params = Some(message!(TlsParameters {
         tls_minimum_protocol_version: tls_version(TlsVersion::V13),
         tls_maximum_protocol_version: tls_version(TlsVersion::V13),
-        ..TlsParameters::default()
-    });
-    UpstreamTlsContext {
-        common_tls_context: Some(CommonTlsContext {
+    }));
+    message!(UpstreamTlsContext {
+        common_tls_context: Some(message!(CommonTlsContext {
             tls_params,
             alpn_protocols: vec![ALPN.into()],
-            ..CommonTlsContext::default()
-        }),
-        ..UpstreamTlsContext::default()
-    }
+        })),
+    })
 }
 
 /// Encodes a health check for hosts that speak this HTTP `version`.
 pub(super) fn encode(check: &HealthCheckPlan, version: HttpVersion) -> Message {
-    let log = check.event_log.as_ref().map(|path| TypedExtensionConfig {
-        name: "envoy.health_check.event_sinks.file".into(),
-        typed_config: Some(pack_any(HealthCheckEventFileSink {
-            event_log_path: path.clone(),
-        })),
+    let log = check.event_log.as_ref().map(|path| {
+        message!(TypedExtensionConfig {
+            name: "envoy.health_check.event_sinks.file".into(),
+            typed_config: Some(pack_any(message!(HealthCheckEventFileSink {
+                event_log_path: path.clone(),
+            }))),
+        })
     });
-    Message {
+    message!(Message {
         interval: Some(duration(check.interval)),
         timeout: Some(duration(check.timeout)),
         unhealthy_threshold: Some(uint(check.unhealthy_threshold)),
@@ -127,21 +126,21 @@ pub(super) fn encode(check: &HealthCheckPlan, version: HttpVersion) -> Message {
         always_log_health_check_failures: check.logs_all_failures,
         reuse_connection: check.reuse_connection.map(boolean),
         health_checker: Some(checker(&check.question, version)),
-        ..Message::default()
-    }
+    })
 }
 
 fn checker(question: &HealthCheckProbe, version: HttpVersion) -> HealthChecker {
-    let bytes = |hexadecimal: &String| Payload {
-        payload: Some(payload::Payload::Text(hexadecimal.clone())),
+    let bytes = |hexadecimal: &String| {
+        message!(Payload {
+            payload: Some(payload::Payload::Text(hexadecimal.clone())),
+        })
     };
     match question {
-        HealthCheckProbe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(TcpHealthCheck {
+        HealthCheckProbe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(message!(TcpHealthCheck {
             send: send.as_ref().map(bytes),
             receive: receive.iter().map(bytes).collect(),
-            ..TcpHealthCheck::default()
-        }),
-        HealthCheckProbe::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(HttpHealthCheck {
+        })),
+        HealthCheckProbe::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(message!(HttpHealthCheck {
             path: path.clone(),
             request_headers_to_add: header_options(headers),
             expected_statuses: statuses.iter().map(|status| range(i64::from(*status))).collect(),
@@ -150,19 +149,17 @@ fn checker(question: &HealthCheckProbe, version: HttpVersion) -> HealthChecker {
                 HttpVersion::Http2 => CodecClientType::Http2,
             }
             .into(),
-            ..HttpHealthCheck::default()
-        }),
-        HealthCheckProbe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
+        })),
+        HealthCheckProbe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(message!(GrpcHealthCheck {
             service_name: service.clone(),
             authority: authority.clone(),
-            ..GrpcHealthCheck::default()
-        }),
+        })),
     }
 }
 
 fn range(status: i64) -> Int64Range {
-    Int64Range {
+    message!(Int64Range {
         start: status,
         end: status + 1,
-    }
+    })
 }

@@ -16,6 +16,7 @@
 use envoy_types::pb::envoy::config::core::v3::TypedExtensionConfig;
 use serde_json::{Value, json};
 use ursa_policy::defaults::CONNECTION_LIMIT;
+use ursa_zone_xds::message;
 
 use super::renewal::shared_script;
 
@@ -24,10 +25,10 @@ const FILTER: &str = "ursa.lingering";
 const TIMER: &str = "system_timer";
 
 pub(super) fn filter() -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: FILTER.into(),
         typed_config: Some(shared_script(FILTER, include_str!("lingering.lua"), None)),
-    }
+    })
 }
 
 /// Builds the cluster [`TIMER`] for a bootstrap. Its failures mean nothing, so it has no statistics.

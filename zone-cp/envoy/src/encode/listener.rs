@@ -49,6 +49,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_trace::SpanTag;
+use ursa_zone_xds::message;
 
 use super::{
     call_log, caller, choice,
@@ -77,7 +78,7 @@ pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
     // In protocols where the server speaks first, the client sends nothing at the start. Protocol detection then times out, which must not
     // close the connection.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
-    let mut message = Message {
+    let mut message = message!(Message {
         name: name.into(),
         address: Some(address(&listener.socket)),
         traffic_direction: match listener.direction {
@@ -93,11 +94,10 @@ pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
         use_original_dst: (listener.source == ConnectionSource::Redirected).then(|| boolean(true)),
         listener_filters: listener
             .tls_inspector
-            .then(|| ListenerFilter {
+            .then(|| message!(ListenerFilter {
                 name: "envoy.filters.listener.tls_inspector".into(),
                 config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(TlsInspector::default()))),
-                ..ListenerFilter::default()
-            })
+            }))
             .into_iter()
             .chain(listener.first_bytes.iter().flat_map(choice::inspectors))
             .collect(),
@@ -107,8 +107,7 @@ pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
         filter_chain_matcher: choice::matcher(&listener.chains).or_else(|| super::tables::matcher(&listener.chains)),
         filter_chains: listener.chains.iter().map(chain).collect(),
         metadata: (!listener.tags.is_empty()).then(|| metadata(&["io.kuma.tags"], &listener.tags)),
-        ..Message::default()
-    };
+    });
     if let Some(path) = &listener.pipe {
         on_demand::listen_at_pipe(&mut message, path);
     }
@@ -125,7 +124,7 @@ pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
 }
 
 fn chain(chain: &FilterChain) -> ChainMessage {
-    ChainMessage {
+    message!(ChainMessage {
         name: chain.name.clone().unwrap_or_default(),
         filter_chain_match: matching(chain),
         transport_socket: chain.tls.as_ref().map(tls).or_else(|| chain.public_tls.as_ref().map(gateway::tls)),
@@ -135,24 +134,24 @@ fn chain(chain: &FilterChain) -> ChainMessage {
             .map(|of_policy| filter(of_policy.name, of_policy.message()))
             .chain(handler(&chain.handler))
             .collect(),
-        ..ChainMessage::default()
-    }
+    })
 }
 
 /// Builds the match that selects a chain's connections. Returns `None` if the chain takes all connections.
 fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
     let by_tls = chain.of_mesh || chain.only_tls || !chain.server_names.is_empty();
-    (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| FilterChainMatch {
-        destination_port: chain.port.map(|port| uint(port.into())),
-        transport_protocol: if by_tls { "tls".into() } else { String::new() },
-        application_protocols: chain.of_mesh.then(|| ALPN.to_owned()).into_iter().collect(),
-        server_names: chain.server_names.clone(),
-        prefix_ranges: chain
-            .addresses
-            .iter()
-            .map(|prefix| range(&prefix.ip.to_string(), prefix.bits))
-            .collect(),
-        ..FilterChainMatch::default()
+    (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| {
+        message!(FilterChainMatch {
+            destination_port: chain.port.map(|port| uint(port.into())),
+            transport_protocol: if by_tls { "tls".into() } else { String::new() },
+            application_protocols: chain.of_mesh.then(|| ALPN.to_owned()).into_iter().collect(),
+            server_names: chain.server_names.clone(),
+            prefix_ranges: chain
+                .addresses
+                .iter()
+                .map(|prefix| range(&prefix.ip.to_string(), prefix.bits))
+                .collect(),
+        })
     })
 }
 
@@ -180,23 +179,22 @@ fn handler(handler: &ConnectionHandler) -> Vec<Filter> {
 }
 
 fn filter(name: &str, config: Any) -> Filter {
-    Filter {
+    message!(Filter {
         name: name.into(),
         config_type: Some(filter::ConfigType::TypedConfig(config)),
-    }
+    })
 }
 
 pub(super) fn tls(plan: &DownstreamTls) -> TransportSocket {
     let accept = plan.prefixes.iter().cloned().map(TextMatch::Prefix);
-    let context = DownstreamTlsContext {
+    let context = message!(DownstreamTlsContext {
         require_client_certificate: Some(boolean(true)),
         common_tls_context: Some(mesh_tls(&plan.identity, &plan.trust, &plan.terms, accept, &[])),
-        ..DownstreamTlsContext::default()
-    };
-    TransportSocket {
+    });
+    message!(TransportSocket {
         name: "envoy.transport_sockets.tls".into(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(pack_any(context))),
-    }
+    })
 }
 
 pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager {
@@ -206,42 +204,40 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
     }
     // These filters come after RBAC, so that a denied request uses no quota.
-    let mut slot = http.has_guard_slot.then(|| HttpFilter {
-        disabled: true,
-        ..http_filter(guard_slot::GUARDS, guard_slot::empty(guard_slot::GUARDS).message())
+    let mut slot = http.has_guard_slot.then(|| {
+        message!(HttpFilter {
+            disabled: true,
+            ..http_filter(guard_slot::GUARDS, guard_slot::empty(guard_slot::GUARDS).message())
+        })
     });
     // A gateway answers CORS preflights and limits rates before its guards run.
     filters.extend(slot.take_if(|_| http.public.is_none()));
     filters.extend(http.guards.iter().map(|of_policy| http_filter(of_policy.name, of_policy.message())));
-    filters.extend(http.filters.iter().map(|of_policy| HttpFilter {
-        disabled: true,
-        ..http_filter(of_policy.name, of_policy.message())
+    filters.extend(http.filters.iter().map(|of_policy| {
+        message!(HttpFilter {
+            disabled: true,
+            ..http_filter(of_policy.name, of_policy.message())
+        })
     }));
     filters.extend(slot);
-    filters.extend(
-        http.public
-            .iter()
-            .flat_map(|public| &public.guards)
-            .map(|(name, guard)| HttpFilter {
-                disabled: true,
-                ..http_filter(name, guard.message())
-            }),
-    );
+    filters.extend(http.public.iter().flat_map(|public| &public.guards).map(|(name, guard)| {
+        message!(HttpFilter {
+            disabled: true,
+            ..http_filter(name, guard.message())
+        })
+    }));
     if http.grpc_stats {
-        let stats = GrpcStats {
-            emit_filter_state: true,
-            ..GrpcStats::default()
-        };
+        let stats = message!(GrpcStats { emit_filter_state: true });
         filters.push(http_filter("envoy.filters.http.grpc_stats", pack_any(stats)));
     }
     filters.push(http_filter("envoy.filters.http.router", pack_any(Router::default())));
-    let manager = HttpConnectionManager {
+    let manager = message!(HttpConnectionManager {
         codec_type: CodecType::Auto.into(),
         stat_prefix: http.stat_prefix.clone(),
-        route_specifier: Some(RouteSpecifier::Rds(Rds {
+        route_specifier: Some(RouteSpecifier::Rds(message!(Rds {
             config_source: Some(ads()),
             route_config_name: http.routes.clone(),
-        })),
+        }))),
         http_filters: filters,
         normalize_path: http.normalize_path.then(|| boolean(true)),
         merge_slashes: http.clear_paths_only,
@@ -252,24 +248,21 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
             PathWithEscapedSlashesAction::ImplementationSpecificDefault
         }
         .into(),
-        upgrade_configs: vec![UpgradeConfig {
+        upgrade_configs: vec![message!(UpgradeConfig {
             upgrade_type: "websocket".into(),
-            ..UpgradeConfig::default()
-        }],
-        internal_address_config: http.forward_client_cert.then(|| InternalAddressConfig {
+        })],
+        internal_address_config: http.forward_client_cert.then(|| message!(InternalAddressConfig {
             cidr_ranges: INTERNAL.iter().map(|(prefix, length)| range(prefix, *length)).collect(),
-            ..InternalAddressConfig::default()
-        }),
+        })),
         forward_client_cert_details: if http.forward_client_cert {
             ForwardClientCertDetails::SanitizeSet
         } else {
             ForwardClientCertDetails::Sanitize
         }
         .into(),
-        set_current_client_cert_details: http.forward_client_cert.then(|| SetCurrentClientCertDetails {
-            uri: true,
-            ..SetCurrentClientCertDetails::default()
-        }),
+        set_current_client_cert_details: http
+            .forward_client_cert
+            .then(|| message!(SetCurrentClientCertDetails { uri: true })),
         access_log: http
             .logs
             .iter()
@@ -280,7 +273,7 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
         tracing: http.tracing.as_ref().map(tracing),
         local_reply_config: http.marks_undelivered.then(|| super::retry_marks::local_replies(http.marks_broken)),
         ..defaults::manager(http)
-    };
+    });
     match &http.public {
         Some(public) => gateway::manager(manager, public),
         None => manager,
@@ -288,99 +281,99 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
 }
 
 fn tracing(plan: &TracingPlan) -> TracingMessage {
-    let percent = |millionths: i64| Percent {
-        value: millionths as f64 / 1_000_000.0,
+    let percent = |millionths: i64| {
+        message!(Percent {
+            value: millionths as f64 / 1_000_000.0,
+        })
     };
-    TracingMessage {
+    message!(TracingMessage {
         overall_sampling: plan.overall.map(percent),
         client_sampling: plan.client.map(percent),
         random_sampling: plan.random.map(percent),
         custom_tags: plan.tags.iter().map(tag).collect(),
         spawn_upstream_span: Some(boolean(false)),
-        provider: Some(tracing::Http {
+        provider: Some(message!(tracing::Http {
             name: plan.provider.name.into(),
             config_type: Some(tracing::http::ConfigType::TypedConfig(plan.provider.message())),
-        }),
-        ..TracingMessage::default()
-    }
+        })),
+    })
 }
 
 fn tag(plan: &SpanTag) -> CustomTag {
     let value = match &plan.header {
-        Some(header) => custom_tag::Type::RequestHeader(custom_tag::Header {
+        Some(header) => custom_tag::Type::RequestHeader(message!(custom_tag::Header {
             name: header.name.clone(),
             default_value: header.default.clone().unwrap_or_default(),
-        }),
-        None => custom_tag::Type::Literal(custom_tag::Literal {
+        })),
+        None => custom_tag::Type::Literal(message!(custom_tag::Literal {
             value: plan.literal.clone().unwrap_or_default(),
-        }),
+        })),
     };
-    CustomTag {
+    message!(CustomTag {
         tag: plan.name.clone(),
         r#type: Some(value),
-    }
+    })
 }
 
 fn log(plan: &AccessLog) -> LogMessage {
-    let filter = |expression: &String| AccessLogFilter {
-        filter_specifier: Some(FilterSpecifier::ExtensionFilter(ExtensionFilter {
-            name: "envoy.access_loggers.extension_filters.cel".into(),
-            config_type: Some(extension_filter::ConfigType::TypedConfig(pack_any(ExpressionFilter {
-                expression: expression.clone(),
-                ..ExpressionFilter::default()
+    let filter = |expression: &String| {
+        message!(AccessLogFilter {
+            filter_specifier: Some(FilterSpecifier::ExtensionFilter(message!(ExtensionFilter {
+                name: "envoy.access_loggers.extension_filters.cel".into(),
+                config_type: Some(extension_filter::ConfigType::TypedConfig(pack_any(message!(ExpressionFilter {
+                    expression: expression.clone(),
+                })))),
             }))),
-        })),
+        })
     };
-    LogMessage {
+    message!(LogMessage {
         name: plan.sink.name.into(),
         filter: plan.only.as_ref().map(filter),
         config_type: Some(access_log::ConfigType::TypedConfig(plan.sink.message())),
-    }
+    })
 }
 
 pub(super) fn http_filter(name: &str, config: Any) -> HttpFilter {
-    HttpFilter {
+    message!(HttpFilter {
         name: name.into(),
         config_type: Some(http_filter::ConfigType::TypedConfig(config)),
-        ..HttpFilter::default()
-    }
+    })
 }
 
 pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
     let specifier = match tcp.targets.as_slice() {
         [WeightedTarget { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
-        many => ClusterSpecifier::WeightedClusters(WeightedCluster {
+        many => ClusterSpecifier::WeightedClusters(message!(WeightedCluster {
             clusters: many
                 .iter()
-                .map(|t| ClusterWeight {
+                .map(|t| message!(ClusterWeight {
                     name: t.cluster.clone(),
                     weight: t.weight,
-                    ..ClusterWeight::default()
-                })
+                }))
                 .collect(),
-        }),
+        })),
     };
     let hashed = match tcp.hashed_state {
-        Some(key) => Some(hash_policy::PolicySpecifier::FilterState(hash_policy::FilterState {
+        Some(key) => Some(hash_policy::PolicySpecifier::FilterState(message!(hash_policy::FilterState {
             key: key.into(),
-        })),
+        }))),
         None => tcp
             .hashes_source
-            .then_some(hash_policy::PolicySpecifier::SourceIp(hash_policy::SourceIp {})),
+            .then_some(hash_policy::PolicySpecifier::SourceIp(hash_policy::SourceIp::default())),
     };
-    let message = TcpMessage {
+    let message = message!(TcpMessage {
         stat_prefix: tcp.stat_prefix.clone(),
         cluster_specifier: Some(specifier),
         // Zero switches off Envoy's default of one hour.
         idle_timeout: Some(duration(tcp.idle_timeout.unwrap_or_default())),
         max_connect_attempts: tcp.max_connect_attempts.map(uint),
-        backoff_options: tcp.back_off.as_ref().map(|b| BackoffStrategy {
+        backoff_options: tcp.back_off.as_ref().map(|b| message!(BackoffStrategy {
             base_interval: Some(duration(b.base)),
             max_interval: b.max.map(duration),
-        }),
-        hash_policy: Vec::from_iter(hashed.map(|part| HashPolicy {
-            policy_specifier: Some(part),
         })),
+        hash_policy: Vec::from_iter(hashed.map(|part| message!(HashPolicy {
+            policy_specifier: Some(part),
+        }))),
         access_log: tcp
             .logs
             .iter()
@@ -398,7 +391,6 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
         proxy_protocol_tlvs: Vec::from_iter(tcp.purpose.as_deref().map(super::crossing::purpose)),
         on_demand: tcp.waits_for_cluster.map(on_demand::wait_for_cluster),
         max_early_data_bytes: tcp.decides_at_handshake.then(|| uint(0)),
-        ..TcpMessage::default()
-    };
+    });
     outcomes::with_starts(tcp.counted_as.as_ref().map(|counting| counting.listener.as_str()), message)
 }

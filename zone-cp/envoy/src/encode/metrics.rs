@@ -26,6 +26,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use super::{
     common::{address, ads, boolean, duration, pipe},
@@ -40,11 +41,10 @@ const PROGRAM: &str = "/meshmetric";
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) fn encode(name: &str, way: &MetricsListener) -> Listener {
-    let mut to = RouteAction {
+    let mut to = message!(RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(name.into())),
         timeout: Some(duration(TIMEOUT)),
-        ..RouteAction::default()
-    };
+    });
     let (at, path, socket) = match way {
         MetricsListener::Scraped { socket, path, tls } => {
             to.prefix_rewrite = PROGRAM.into();
@@ -55,25 +55,21 @@ pub(super) fn encode(name: &str, way: &MetricsListener) -> Listener {
             (pipe(path), PathSpecifier::Prefix("/".into()), None)
         }
     };
-    let route = Route {
+    let route = message!(Route {
         name: name.into(),
-        r#match: Some(RouteMatch {
+        r#match: Some(message!(RouteMatch {
             path_specifier: Some(path),
-            ..RouteMatch::default()
-        }),
+        })),
         action: Some(Action::Route(to)),
-        ..Route::default()
-    };
-    let routes = RouteConfiguration {
+    });
+    let routes = message!(RouteConfiguration {
         name: name.into(),
-        virtual_hosts: vec![VirtualHost {
+        virtual_hosts: vec![message!(VirtualHost {
             name: name.into(),
             domains: vec!["*".into()],
             routes: vec![route],
-            ..VirtualHost::default()
-        }],
-        ..RouteConfiguration::default()
-    };
+        })],
+    });
     let mut listener = http_listener(name, at, RouteSpecifier::RouteConfig(routes));
     for chain in &mut listener.filter_chains {
         chain.transport_socket.clone_from(&socket);
@@ -83,32 +79,28 @@ pub(super) fn encode(name: &str, way: &MetricsListener) -> Listener {
 
 /// Builds an HTTP listener that carries no application traffic.
 pub(super) fn http_listener(name: &str, at: Address, routes: RouteSpecifier) -> Listener {
-    let manager = HttpConnectionManager {
+    let manager = message!(HttpConnectionManager {
         stat_prefix: name.into(),
         route_specifier: Some(routes),
-        http_filters: vec![HttpFilter {
+        http_filters: vec![message!(HttpFilter {
             name: "envoy.filters.http.router".into(),
             config_type: Some(http_filter::ConfigType::TypedConfig(pack_any(Router::default()))),
-            ..HttpFilter::default()
-        }],
-        ..HttpConnectionManager::default()
-    };
-    Listener {
+        })],
+    });
+    message!(Listener {
         name: name.into(),
         // While the sidecar drains, it uses this prefix to tell this listener's connections from the application's connections.
         stat_prefix: name.into(),
         address: Some(at),
         traffic_direction: TrafficDirection::Unspecified.into(),
         enable_reuse_port: Some(boolean(false)),
-        filter_chains: vec![FilterChain {
-            filters: vec![Filter {
+        filter_chains: vec![message!(FilterChain {
+            filters: vec![message!(Filter {
                 name: "envoy.filters.network.http_connection_manager".into(),
                 config_type: Some(ConfigType::TypedConfig(pack_any(manager))),
-            }],
-            ..FilterChain::default()
-        }],
-        ..Listener::default()
-    }
+            })],
+        })],
+    })
 }
 
 fn secured(tls: &MetricsListenerTls) -> TransportSocket {
@@ -116,19 +108,17 @@ fn secured(tls: &MetricsListenerTls) -> TransportSocket {
         MetricsListenerTls::Mesh(mesh) => return listener::tls(mesh),
         MetricsListenerTls::Own(secret) => secret,
     };
-    let context = DownstreamTlsContext {
-        common_tls_context: Some(CommonTlsContext {
-            tls_certificate_sds_secret_configs: vec![SdsSecretConfig {
+    let context = message!(DownstreamTlsContext {
+        common_tls_context: Some(message!(CommonTlsContext {
+            tls_certificate_sds_secret_configs: vec![message!(SdsSecretConfig {
                 name: secret.clone(),
                 sds_config: Some(ads()),
-            }],
+            })],
             alpn_protocols: ["h2", "http/1.1"].map(String::from).to_vec(),
-            ..CommonTlsContext::default()
-        }),
-        ..DownstreamTlsContext::default()
-    };
-    TransportSocket {
+        })),
+    });
+    message!(TransportSocket {
         name: "envoy.transport_sockets.tls".into(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(pack_any(context))),
-    }
+    })
 }

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::{
     extensions::filters::network::http_connection_manager::v3::{Rds, http_connection_manager::RouteSpecifier},
     r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
 };
+use ursa_zone_xds::message;
 
 use super::{
     EncodingCache,
@@ -60,10 +61,10 @@ pub(crate) fn add_documents(cache: &EncodingCache, snapshot: &mut ProxySnapshot,
         .collect();
     let routes = cache.shared(None, XdsType::Route, NAME, &versions, || routes(&documents));
     let listener = cache.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
-        let routes = Rds {
+        let routes = message!(Rds {
             config_source: Some(ads()),
             route_config_name: NAME.into(),
-        };
+        });
         http_listener(NAME, pipe(&path), RouteSpecifier::Rds(routes))
     });
     for (kind, resource) in [(XdsType::Route, routes), (XdsType::Listener, listener)] {
@@ -73,72 +74,59 @@ pub(crate) fn add_documents(cache: &EncodingCache, snapshot: &mut ProxySnapshot,
 
 fn routes(documents: &[Document]) -> RouteConfiguration {
     let longest = documents.iter().map(|document| document.body.len()).max().unwrap_or_default();
-    RouteConfiguration {
+    message!(RouteConfiguration {
         name: NAME.into(),
         max_direct_response_body_size_bytes: u32::try_from(longest).ok().map(uint),
-        virtual_hosts: vec![VirtualHost {
+        virtual_hosts: vec![message!(VirtualHost {
             name: NAME.into(),
             domains: vec!["*".into()],
             routes: documents
                 .iter()
                 .flat_map(|document| [unchanged(document), changed(document)])
                 .collect(),
-            ..VirtualHost::default()
-        }],
-        ..RouteConfiguration::default()
-    }
+        })],
+    })
 }
 
 fn route(path: &str, name: &str, headers: Vec<HeaderMatcher>, response: DirectResponseAction) -> Route {
-    Route {
+    message!(Route {
         name: format!("{NAME}_{name}"),
-        r#match: Some(RouteMatch {
+        r#match: Some(message!(RouteMatch {
             path_specifier: Some(PathSpecifier::Path(format!("/{path}"))),
             headers,
-            ..RouteMatch::default()
-        }),
+        })),
         action: Some(Action::DirectResponse(response)),
-        ..Route::default()
-    }
+    })
 }
 
 /// Route for a client that has the current version.
 fn unchanged(document: &Document) -> Route {
-    let same = StringMatcher {
+    let same = message!(StringMatcher {
         match_pattern: Some(MatchPattern::Exact(document.version.clone())),
-        ..StringMatcher::default()
-    };
-    let header = HeaderMatcher {
+    });
+    let header = message!(HeaderMatcher {
         name: "If-None-Match".into(),
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(same)),
-        ..HeaderMatcher::default()
-    };
-    let response = DirectResponseAction {
-        status: 304,
-        ..DirectResponseAction::default()
-    };
+    });
+    let response = message!(DirectResponseAction { status: 304 });
     route(document.name, &format!("{}_not_modified", document.name), vec![header], response)
 }
 
 fn changed(document: &Document) -> Route {
-    let response = DirectResponseAction {
+    let response = message!(DirectResponseAction {
         status: 200,
-        body: Some(DataSource {
+        body: Some(message!(DataSource {
             specifier: Some(Body::InlineString(document.body.clone())),
-            ..DataSource::default()
-        }),
-        ..DirectResponseAction::default()
-    };
-    let etag = HeaderValueOption {
-        header: Some(HeaderValue {
+        })),
+    });
+    let etag = message!(HeaderValueOption {
+        header: Some(message!(HeaderValue {
             key: "Etag".into(),
             value: document.version.clone(),
-            ..HeaderValue::default()
-        }),
-        ..HeaderValueOption::default()
-    };
-    Route {
+        })),
+    });
+    message!(Route {
         response_headers_to_add: vec![etag],
         ..route(document.name, document.name, Vec::new(), response)
-    }
+    })
 }

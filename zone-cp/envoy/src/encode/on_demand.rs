@@ -28,6 +28,7 @@ use envoy_types::{
     util::pack_any,
 };
 use serde::Serialize;
+use ursa_zone_xds::message;
 use ursa_zone_xds::names::ON_DEMAND_PREFIX;
 
 use super::{
@@ -41,10 +42,9 @@ use crate::plan::FilterExtension;
 pub(crate) fn name_cluster() -> FilterExtension {
     FilterExtension::new("envoy.filters.network.set_filter_state", ON_DEMAND_PREFIX, |prefix| {
         let name = format!("{prefix}%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%");
-        pack_any(Config {
+        pack_any(message!(Config {
             on_new_connection: vec![caller::value("envoy.tcp_proxy.cluster", &name)],
-            ..Config::default()
-        })
+        }))
     })
 }
 
@@ -63,63 +63,60 @@ pub(crate) struct Limit {
 impl Limit {
     pub(crate) fn filter(self) -> FilterExtension {
         FilterExtension::new("envoy.filters.network.local_ratelimit", self, |limit| {
-            pack_any(LocalRateLimit {
+            pack_any(message!(LocalRateLimit {
                 stat_prefix: limit.stat_prefix.into(),
-                token_bucket: Some(TokenBucket {
+                token_bucket: Some(message!(TokenBucket {
                     max_tokens: limit.burst,
                     tokens_per_fill: Some(uint(limit.more)),
                     fill_interval: Some(duration(limit.interval)),
-                }),
-                runtime_enabled: limit.only_while.map(|key| RuntimeFeatureFlag {
+                })),
+                runtime_enabled: limit.only_while.map(|key| message!(RuntimeFeatureFlag {
                     default_value: Some(boolean(false)),
                     runtime_key: key.into(),
-                }),
-                ..LocalRateLimit::default()
-            })
+                })),
+            }))
         })
     }
 }
 
 pub(super) fn wait_for_cluster(timeout: Duration) -> OnDemand {
-    OnDemand {
+    message!(OnDemand {
         odcds_config: Some(ads()),
         timeout: Some(duration(timeout)),
-        ..OnDemand::default()
-    }
+    })
 }
 
 /// Moves a listener to a Unix socket, and makes it read a PROXY header first. Only Envoy's user may connect, because Envoy trusts that header.
 pub(super) fn listen_at_pipe(listener: &mut Listener, path: &str) {
-    let pipe = Pipe {
+    let pipe = message!(Pipe {
         path: path.into(),
         mode: 0o600,
-    };
-    listener.address = Some(Address {
-        address: Some(address::Address::Pipe(pipe)),
     });
-    let read_header = ListenerFilter {
+    listener.address = Some(message!(Address {
+        address: Some(address::Address::Pipe(pipe)),
+    }));
+    let read_header = message!(ListenerFilter {
         name: "envoy.filters.listener.proxy_protocol".into(),
         config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(ProxyProtocol::default()))),
-        ..ListenerFilter::default()
-    };
+    });
     listener.listener_filters.insert(0, read_header);
 }
 
 /// Builds the transport socket that begins each connection with a PROXY protocol header. If `with_purpose` is set, the header also carries
 /// the custom TLV fields that the TCP proxy sets.
 pub(super) fn send_addresses(with_purpose: bool) -> TransportSocket {
-    let socket = |name: &str, config: Any| TransportSocket {
-        name: name.into(),
-        config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
+    let socket = |name: &str, config: Any| {
+        message!(TransportSocket {
+            name: name.into(),
+            config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
+        })
     };
-    let transport = ProxyProtocolUpstreamTransport {
-        config: Some(ProxyProtocolConfig {
+    let transport = message!(ProxyProtocolUpstreamTransport {
+        config: Some(message!(ProxyProtocolConfig {
             version: Version::V2.into(),
             pass_through_tlvs: with_purpose.then(Default::default),
-            ..ProxyProtocolConfig::default()
-        }),
-        transport_socket: Some(socket("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer {}))),
-        ..ProxyProtocolUpstreamTransport::default()
-    };
+        })),
+        transport_socket: Some(socket("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer::default()))),
+    });
     socket("envoy.transport_sockets.upstream_proxy_protocol", pack_any(transport))
 }

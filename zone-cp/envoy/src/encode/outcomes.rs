@@ -38,6 +38,7 @@ use ursa_traffic::outcome::{
     BRIEF, CALLS, CLUSTER, DURATION_HISTOGRAM, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, INBOUND, OPENED, PASSTHROUGH, SILENT,
     TCP_BYTES, TCP_RESULT,
 };
+use ursa_zone_xds::message;
 
 use super::{
     common::uint,
@@ -61,13 +62,15 @@ pub(super) fn of_requests(counted: &CallStatsPlan) -> Vec<AccessLog> {
     let only_failures = with_rules(tag("result", HTTP_RESULT), rules, Action::DropTag);
     let mut calls = counting(CALLS, "http", vec![call]);
     // The histogram of an inbound's cluster also has the callers of the mesh.
-    calls.histograms.extend(listener.starts_with(INBOUND).then(|| Histogram {
-        stat: Some(Stat {
-            name: DURATION_HISTOGRAM.into(),
-            tags: vec![tag("at", &escape(listener))],
-        }),
-        unit: Unit::Milliseconds.into(),
-        value_format: "%DURATION%".into(),
+    calls.histograms.extend(listener.starts_with(INBOUND).then(|| {
+        message!(Histogram {
+            stat: Some(message!(Stat {
+                name: DURATION_HISTOGRAM.into(),
+                tags: vec![tag("at", &escape(listener))],
+            })),
+            unit: Unit::Milliseconds.into(),
+            value_format: "%DURATION%".into(),
+        })
     }));
     loggers(listener, cluster, pack(calls), only_failures)
 }
@@ -78,31 +81,32 @@ pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpPro
     let Some(inbound) = listener.filter(|listener| listener.starts_with(INBOUND)) else {
         return proxy;
     };
-    let filter = |specifier| AccessLogFilter {
-        filter_specifier: Some(specifier),
+    let filter = |specifier| {
+        message!(AccessLogFilter {
+            filter_specifier: Some(specifier),
+        })
     };
     let starts = |exclude| {
-        filter(FilterSpecifier::LogTypeFilter(LogTypeFilter {
+        filter(FilterSpecifier::LogTypeFilter(message!(LogTypeFilter {
             types: vec![AccessLogType::TcpConnectionStart.into()],
             exclude,
-        }))
+        })))
     };
     for log in &mut proxy.access_log {
         log.filter = Some(match log.filter.take() {
-            Some(own) => filter(FilterSpecifier::AndFilter(AndFilter {
+            Some(own) => filter(FilterSpecifier::AndFilter(message!(AndFilter {
                 filters: vec![starts(true), own],
-            })),
+            }))),
             None => starts(true),
         });
     }
-    proxy.access_log.push(AccessLog {
+    proxy.access_log.push(message!(AccessLog {
         filter: Some(starts(false)),
         ..logger(CALLS, OPENED, vec![tag("at", &escape(inbound))])
-    });
-    proxy.access_log_options = Some(TcpAccessLogOptions {
+    }));
+    proxy.access_log_options = Some(message!(TcpAccessLogOptions {
         flush_access_log_on_start: true,
-        ..TcpAccessLogOptions::default()
-    });
+    }));
     proxy
 }
 
@@ -110,10 +114,10 @@ pub(super) fn with_starts(listener: Option<&str>, mut proxy: TcpProxy) -> TcpPro
 pub(super) fn of_connections(counted: &CallStatsPlan) -> Vec<AccessLog> {
     let (listener, cluster) = (&counted.listener, cluster(counted));
     let call = tag("call", &format!("{TCP_RESULT} {cluster} {}", escape(listener)));
-    let brief = MatchPattern::SafeRegex(RegexMatcher {
+    let brief = MatchPattern::SafeRegex(message!(RegexMatcher {
         regex: BRIEF.1.into(),
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    });
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+    }));
     let silent = || MatchPattern::Prefix(SILENT.1.into());
     let rules = [(brief, Action::SetTag(BRIEF.0)), (silent(), Action::SetTag(SILENT.0))];
     let answer = with_rules(tag("answer", TCP_BYTES), rules, Action::DropTag);
@@ -148,61 +152,60 @@ pub(super) fn logger(scope: (&str, u32), name: &str, tags: Vec<Tag>) -> AccessLo
 }
 
 fn counting((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -> Config {
-    Config {
-        stats_scope: Some(Scope {
+    message!(Config {
+        stats_scope: Some(message!(Scope {
             prefix: prefix.into(),
             sharing_name: prefix.into(),
             max_counters: Some(uint(limit)),
-            ..Scope::default()
-        }),
-        counters: vec![Counter {
-            stat: Some(Stat { name: name.into(), tags }),
-            value_fixed: Some(UInt64Value { value: 1 }),
-            ..Counter::default()
-        }],
-        ..Config::default()
-    }
+        })),
+        counters: vec![message!(Counter {
+            stat: Some(message!(Stat { name: name.into(), tags })),
+            value_fixed: Some(message!(UInt64Value { value: 1 })),
+        })],
+    })
 }
 
 fn pack(config: Config) -> AccessLog {
-    AccessLog {
+    message!(AccessLog {
         name: "envoy.access_loggers.stats".into(),
         config_type: Some(ConfigType::TypedConfig(pack_any(config))),
         filter: None,
-    }
+    })
 }
 
 fn tag(name: &str, format: &str) -> Tag {
-    Tag {
+    message!(Tag {
         name: name.into(),
         value_format: format.into(),
         rules: None,
-    }
+    })
 }
 
 /// Adds rules to a tag. The first rule that matches the tag's value applies.
 fn with_rules(tag: Tag, rules: impl IntoIterator<Item = (MatchPattern, Action)>, otherwise: Action) -> Tag {
-    let rule = |(pattern, action)| FieldMatcher {
-        predicate: Some(single("value", pack_any(StatTagValueInput {}), pattern)),
-        on_match: Some(transform(action)),
+    let rule = |(pattern, action)| {
+        message!(FieldMatcher {
+            predicate: Some(single("value", pack_any(StatTagValueInput::default()), pattern)),
+            on_match: Some(transform(action)),
+        })
     };
     let matchers = rules.into_iter().map(rule).collect();
-    let rules = Some(Matcher {
-        matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
+    let rules = Some(message!(Matcher {
+        matcher_type: Some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
         on_no_match: Some(Box::new(transform(otherwise))),
-    });
-    Tag { rules, ..tag }
+    }));
+    message!(Tag { rules, ..tag })
 }
 
 fn transform(action: Action) -> OnMatch {
     let mut message = TransformStat::default();
     match action {
-        Action::DropCounter => message.drop_stat = Some(DropStat {}),
-        Action::DropTag => message.drop_tag = Some(DropTag {}),
+        Action::DropCounter => message.drop_stat = Some(DropStat::default()),
+        Action::DropTag => message.drop_tag = Some(DropTag::default()),
         Action::SetTag(value) => {
-            message.update_tag = Some(UpdateTag {
+            message.update_tag = Some(message!(UpdateTag {
                 new_tag_value: value.into(),
-            })
+            }))
         }
     }
     act("transform", pack_any(message))

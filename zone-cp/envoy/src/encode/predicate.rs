@@ -18,30 +18,30 @@ use envoy_types::pb::{
         },
     },
 };
+use ursa_zone_xds::message;
 
 pub(super) fn extension(name: &str, config: Any) -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: name.into(),
         typed_config: Some(config),
-    }
+    })
 }
 
 /// Combines predicates. Envoy requires at least two members in a list of predicates.
 pub(super) fn join(mut all: Vec<Predicate>, list: fn(PredicateList) -> MatchType) -> Option<Predicate> {
     match all.len() {
         0 | 1 => all.pop(),
-        _ => Some(Predicate {
-            match_type: Some(list(PredicateList { predicate: all })),
-        }),
+        _ => Some(message!(Predicate {
+            match_type: Some(list(message!(PredicateList { predicate: all }))),
+        })),
     }
 }
 
 /// Builds a predicate that compares an input with a text.
 pub(super) fn single(name: &str, input: Any, pattern: MatchPattern) -> Predicate {
-    let text = StringMatcher {
+    let text = message!(StringMatcher {
         match_pattern: Some(pattern),
-        ..StringMatcher::default()
-    };
+    });
     of(name, input, single_predicate::Matcher::ValueMatch(text))
 }
 
@@ -51,18 +51,17 @@ pub(super) fn custom(name: &str, input: Any, matcher: &str, config: Any) -> Pred
 }
 
 fn of(name: &str, input: Any, matcher: single_predicate::Matcher) -> Predicate {
-    Predicate {
-        match_type: Some(MatchType::SinglePredicate(SinglePredicate {
+    message!(Predicate {
+        match_type: Some(MatchType::SinglePredicate(message!(SinglePredicate {
             input: Some(extension(name, input)),
             matcher: Some(matcher),
-        })),
-    }
+        }))),
+    })
 }
 
 /// Builds the action of a matcher.
 pub(super) fn act(name: &str, action: Any) -> OnMatch {
-    OnMatch {
+    message!(OnMatch {
         on_match: Some(on_match::OnMatch::Action(extension(name, action))),
-        ..OnMatch::default()
-    }
+    })
 }

@@ -28,6 +28,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
+use ursa_zone_xds::message;
 
 use super::{
     caller,
@@ -44,60 +45,61 @@ const UNCLEAR: &str = "unclear_path";
 /// Builds the listener-level RBAC filter of an HTTP inbound, which denies all requests. Each route overrides it with the real permissions,
 /// so that changing a permission does not replace the listener.
 pub(super) fn deny_all() -> Any {
-    pack_any(HttpRbac {
+    pack_any(message!(HttpRbac {
         matcher: Some(matcher(Vec::new(), Verdict::Deny)),
-        ..HttpRbac::default()
-    })
+    }))
 }
 
 pub(super) fn per_route(permissions: &RbacPlan) -> Any {
-    pack_any(RbacPerRoute {
-        rbac: Some(HttpRbac {
+    pack_any(message!(RbacPerRoute {
+        rbac: Some(message!(HttpRbac {
             matcher: Some(decisions(permissions, &[], Verdict::Deny)),
             shadow_matcher: shadow(permissions),
-            ..HttpRbac::default()
-        }),
-    })
+        })),
+    }))
 }
 
 pub(super) fn network(permissions: &RbacPlan, stat_prefix: &str) -> Any {
-    pack_any(NetworkRbac {
+    pack_any(message!(NetworkRbac {
         matcher: Some(decisions(permissions, &[], Verdict::Deny)),
         shadow_matcher: shadow(permissions),
         stat_prefix: format!("{stat_prefix}."),
-        ..NetworkRbac::default()
-    })
+    }))
 }
 
 /// Builds the network filter that closes a connection whose SNI matches `regex`, before the application gets a byte.
 pub(crate) fn refuse_server_names(regex: &str) -> Any {
-    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+    let pattern = MatchPattern::SafeRegex(message!(RegexMatcher {
         regex: regex.to_owned(),
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    });
-    let refused = FieldMatcher {
-        predicate: Some(single("envoy.matching.inputs.server_name", pack_any(ServerNameInput {}), pattern)),
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+    }));
+    let refused = message!(FieldMatcher {
+        predicate: Some(single(
+            "envoy.matching.inputs.server_name",
+            pack_any(ServerNameInput::default()),
+            pattern
+        )),
         on_match: Some(action("mesh_sni", Verdict::Deny)),
-    };
-    pack_any(NetworkRbac {
+    });
+    pack_any(message!(NetworkRbac {
         matcher: Some(matcher(vec![refused], Verdict::Allow)),
         stat_prefix: "mesh_sni.".into(),
-        ..NetworkRbac::default()
-    })
+    }))
 }
 
 /// Builds the RBAC filter for callers without an identity. It applies the denials, and lets every other request pass.
 pub(crate) fn denials(permissions: &RbacPlan) -> Any {
-    pack_any(HttpRbac {
+    pack_any(message!(HttpRbac {
         matcher: Some(decisions(permissions, &[], Verdict::Allow)),
-        ..HttpRbac::default()
-    })
+    }))
 }
 
 /// Builds the RBAC filter that refuses requests which the application would read differently from the guards.
 pub(crate) fn request_check(check: &AmbiguousRequestCheck) -> Any {
-    let not = |predicate| Predicate {
-        match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
+    let not = |predicate| {
+        message!(Predicate {
+            match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
+        })
     };
     let path = || vec![not(header(":path", ASCII_PATH.into())), header(":path", UNNORMALIZED_PATH.into())];
     let upgrade = || vec![header("upgrade", r"\C*".into()), not(header(":method", "GET".into()))];
@@ -106,16 +108,15 @@ pub(crate) fn request_check(check: &AmbiguousRequestCheck) -> Any {
         ("upgrade_method", check.upgrades.then(|| join(upgrade(), MatchType::AndMatcher))),
     ];
     let refused = refused.into_iter().filter_map(|(name, predicate)| {
-        Some(FieldMatcher {
+        Some(message!(FieldMatcher {
             predicate: Some(predicate.flatten()?),
             on_match: Some(action(name, Verdict::Deny)),
-        })
+        }))
     });
-    pack_any(HttpRbac {
+    pack_any(message!(HttpRbac {
         matcher: Some(matcher(refused.collect(), Verdict::Allow)),
         rules_stat_prefix: "request_check".into(),
-        ..HttpRbac::default()
-    })
+    }))
 }
 
 /// Builds the RBAC shadow matcher, which also treats the `shadow_deny` entries as denials. Envoy logs and counts this matcher's decisions,
@@ -126,9 +127,11 @@ fn shadow(permissions: &RbacPlan) -> Option<Matcher> {
 
 /// Builds the matcher that checks, in this order: ambiguous paths, the deny lists, `shadow_deny`, and the allow lists.
 fn decisions(permissions: &RbacPlan, shadow_deny: &[RbacRule], otherwise: Verdict) -> Matcher {
-    let unclear = permissions.look_at_paths().then(|| FieldMatcher {
-        predicate: Some(header(":path", UNCLEAR_PATH.to_owned())),
-        on_match: Some(action(UNCLEAR, Verdict::Deny)),
+    let unclear = permissions.look_at_paths().then(|| {
+        message!(FieldMatcher {
+            predicate: Some(header(":path", UNCLEAR_PATH.to_owned())),
+            on_match: Some(action(UNCLEAR, Verdict::Deny)),
+        })
     });
     let lists = [
         (&permissions.deny[..], Spelling::Lenient, Verdict::Deny),
@@ -138,48 +141,48 @@ fn decisions(permissions: &RbacPlan, shadow_deny: &[RbacRule], otherwise: Verdic
     let lists = lists.into_iter().flat_map(|(lists, spelling, verdict)| {
         lists.iter().filter_map(move |list| {
             let entries = list.matches.iter().filter_map(|entry| predicate(entry, spelling));
-            Some(FieldMatcher {
+            Some(message!(FieldMatcher {
                 predicate: Some(join(entries.collect(), MatchType::OrMatcher)?),
                 on_match: Some(action(&list.policy, verdict)),
-            })
+            }))
         })
     });
     matcher(unclear.into_iter().chain(lists).collect(), otherwise)
 }
 
 fn matcher(matchers: Vec<FieldMatcher>, otherwise: Verdict) -> Matcher {
-    Matcher {
-        matcher_type: (!matchers.is_empty()).then_some(MatcherType::MatcherList(MatcherList { matchers })),
+    message!(Matcher {
+        matcher_type: (!matchers.is_empty()).then_some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
         on_no_match: Some(Box::new(action(DEFAULT, otherwise))),
-    }
+    })
 }
 
 fn header(name: &str, regex: String) -> Predicate {
-    let input = HttpRequestHeaderMatchInput { header_name: name.into() };
-    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+    let input = message!(HttpRequestHeaderMatchInput { header_name: name.into() });
+    let pattern = MatchPattern::SafeRegex(message!(RegexMatcher {
         regex,
-        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-    });
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2::default())),
+    }));
     single("envoy.matching.inputs.request_headers", pack_any(input), pattern)
 }
 
 fn action(name: &str, verdict: Verdict) -> OnMatch {
-    let action = ActionMessage {
+    let action = message!(ActionMessage {
         name: name.into(),
         action: verdict.into(),
-    };
+    });
     act(name, pack_any(action))
 }
 
 fn predicate(entry: &PermissionMatch, spelling: Spelling) -> Option<Predicate> {
     let id = entry.spiffe_id.as_ref().and_then(|id| {
-        let test = |pattern| single("envoy.matching.inputs.uri_san", pack_any(UriSanInput {}), pattern);
+        let test = |pattern| single("envoy.matching.inputs.uri_san", pack_any(UriSanInput::default()), pattern);
         join(caller::patterns(id, spelling).into_iter().map(test).collect(), MatchType::OrMatcher)
     });
     let sni = entry.sni.as_ref().map(|sni| {
         single(
             "envoy.matching.inputs.server_name",
-            pack_any(ServerNameInput {}),
+            pack_any(ServerNameInput::default()),
             MatchPattern::Exact(sni.value.clone()),
         )
     });

@@ -24,6 +24,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use super::{
     common::{boolean, duration},
@@ -43,33 +44,32 @@ const RUNTIME_KEY: &str = "ursa.refuses.";
 /// Builds the network filter that closes new connections while the inbound's runtime key is true. It is a rate limit without tokens.
 pub(crate) fn close_connections(section: &str) -> FilterExtension {
     FilterExtension::new(FILTER, section.to_owned(), |section| {
-        pack_any(LocalRateLimit {
+        pack_any(message!(LocalRateLimit {
             stat_prefix: format!("self_refusal_{section}"),
-            token_bucket: Some(TokenBucket {
+            token_bucket: Some(message!(TokenBucket {
                 max_tokens: 0,
                 tokens_per_fill: None,
                 fill_interval: Some(duration(Duration::from_secs(3600))),
-            }),
-            runtime_enabled: Some(RuntimeFeatureFlag {
+            })),
+            runtime_enabled: Some(message!(RuntimeFeatureFlag {
                 default_value: Some(boolean(false)),
                 runtime_key: format!("{RUNTIME_KEY}{section}"),
-            }),
-            ..LocalRateLimit::default()
-        })
+            })),
+        }))
     })
 }
 
 /// Builds the condition that the proxy has answered a request itself, because it could not connect to the application.
 pub(super) fn is_undelivered() -> Predicate {
     let header_name = UNDELIVERED_HEADER.into();
-    let input = pack_any(HttpResponseHeaderMatchInput { header_name });
+    let input = pack_any(message!(HttpResponseHeaderMatchInput { header_name }));
     predicate::single(UNDELIVERED_HEADER, input, MatchPattern::Exact(UNREACHABLE.into()))
 }
 
 /// Builds the HTTP filter that drains the connection of an undelivered request. Running streams continue.
 pub(super) fn drain_connection() -> TypedExtensionConfig {
-    TypedExtensionConfig {
+    message!(TypedExtensionConfig {
         name: FILTER.into(),
         typed_config: Some(shared_script(FILTER, include_str!("refusal.lua"), None)),
-    }
+    })
 }

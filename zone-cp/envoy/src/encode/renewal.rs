@@ -21,6 +21,7 @@ use envoy_types::{
     util::pack_any,
 };
 use prost::Message;
+use ursa_zone_xds::message;
 
 use super::{common::inline_text, listener};
 use crate::plan::listener::HttpConnectionManagerPlan;
@@ -28,31 +29,28 @@ use crate::plan::listener::HttpConnectionManagerPlan;
 /// Name of the filter in a manager without a generation. That filter is off unless the routes switch it on, so most routes need no entry.
 const FILTER: &str = "ursa.renew";
 const SCRIPT: &str = "function envoy_on_request(handle) handle:streamInfo():drainConnectionUponCompletion() end";
-/// The field `shared_vm_id` in Envoy's `lua.proto`, which `envoy-types` lacks. Without it, each listener needs 80 KiB for each thread.
-const SHARED_VM_ID: u32 = 9;
 
 fn filter_name(generation: Option<&str>) -> String {
     generation.map_or_else(|| FILTER.to_owned(), |generation| format!("{FILTER}.{generation}"))
 }
 
 /// Encodes a Lua filter that shares its interpreter with all filters of the same `name`.
+/// Otherwise each listener needs 80 KiB for each thread.
 pub(super) fn shared_script(name: &str, source: &str, filter_context: Option<Struct>) -> Any {
-    let mut script = pack_any(Lua {
+    pack_any(message!(Lua {
         default_source_code: Some(inline_text(source)),
         filter_context,
-        ..Lua::default()
-    });
-    prost::encoding::string::encode(SHARED_VM_ID, &name.to_owned(), &mut script.value);
-    script
+        shared_vm_id: name.to_owned(),
+    }))
 }
 
 /// Encodes a connection manager with the filter. It comes first, so that a refused request renews its connection too.
 pub(super) fn manager(http: &HttpConnectionManagerPlan, generation: Option<&str>) -> Any {
     let script = shared_script(FILTER, SCRIPT, None);
-    let filter = HttpFilter {
+    let filter = message!(HttpFilter {
         disabled: generation.is_none(),
         ..listener::http_filter(&filter_name(generation), script)
-    };
+    });
     let mut manager = listener::manager(http);
     manager.http_filters.insert(0, filter);
     pack_any(manager)
@@ -61,15 +59,11 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan, generation: Option<&str>
 /// Returns encoded routes under which only managers of these generations keep their connections. Protobuf merges two messages that are
 /// joined: <https://protobuf.dev/programming-guides/encoding/#last-one-wins>
 pub(super) fn routes(encoded: &[u8], current: &BTreeSet<Option<Arc<str>>>) -> Vec<u8> {
-    let off = pack_any(FilterConfig {
-        disabled: true,
-        ..FilterConfig::default()
-    });
+    let off = pack_any(message!(FilterConfig { disabled: true }));
     let on = (FILTER.to_owned(), pack_any(LuaPerRoute::default()));
     let switches = current.iter().map(|generation| (filter_name(generation.as_deref()), off.clone()));
-    let added = RouteConfiguration {
+    let added = message!(RouteConfiguration {
         typed_per_filter_config: [on].into_iter().chain(switches).collect(),
-        ..RouteConfiguration::default()
-    };
+    });
     [encoded, &added.encode_to_vec()].concat()
 }

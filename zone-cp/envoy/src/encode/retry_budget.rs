@@ -10,6 +10,7 @@ use envoy_types::pb::{
     envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter,
     google::protobuf::{Struct, Value, value::Kind},
 };
+use ursa_zone_xds::message;
 
 use super::{listener::http_filter, renewal::shared_script};
 
@@ -20,9 +21,9 @@ pub(super) const STOP_HEADER: &str = "x-envoy-ratelimited";
 /// Builds the HTTP filter for a cluster.
 pub(super) fn filter(cluster: &str) -> HttpFilter {
     let kind = Some(Kind::StringValue(cluster.into()));
-    let fields = [("cluster".to_owned(), Value { kind })].into();
+    let fields = [("cluster".to_owned(), message!(Value { kind }))].into();
     http_filter(
         FILTER,
-        shared_script(FILTER, include_str!("retry_budget.lua"), Some(Struct { fields })),
+        shared_script(FILTER, include_str!("retry_budget.lua"), Some(message!(Struct { fields }))),
     )
 }

@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::{
         upstreams::http::v3::http_protocol_options::OutlierDetection,
     },
 };
+use ursa_zone_xds::message;
 
 use super::{common::text, route::header_options};
 use crate::plan::{
@@ -26,9 +27,12 @@ pub(super) fn local_replies(marks_broken: bool) -> LocalReplyConfig {
     if marks_broken {
         let header = Some(exact("x-envoy-attempt-count", "1"));
         // The application closed the connection, or reset the stream.
-        let filters = vec![flags(&["UC", "UR"]), filter(FilterSpecifier::HeaderFilter(HeaderFilter { header }))];
+        let filters = vec![
+            flags(&["UC", "UR"]),
+            filter(FilterSpecifier::HeaderFilter(message!(HeaderFilter { header }))),
+        ];
         mappers.push(mark(
-            filter(FilterSpecifier::AndFilter(AndFilter { filters })),
+            filter(FilterSpecifier::AndFilter(message!(AndFilter { filters }))),
             BROKEN_HEADER,
             "true",
         ));
@@ -36,47 +40,45 @@ pub(super) fn local_replies(marks_broken: bool) -> LocalReplyConfig {
     }
     // The flags mean a failed connection, no healthy endpoint, and a full circuit breaker.
     mappers.push(mark(flags(&["UF", "UH", "UO"]), UNDELIVERED_HEADER, UNREACHABLE));
-    LocalReplyConfig {
+    message!(LocalReplyConfig {
         mappers,
         body_format: None,
-    }
+    })
 }
 
 /// Builds the setting by which outlier detection counts only the responses of a proxy that cannot connect to its application.
 pub(super) fn only_unreachable() -> OutlierDetection {
     let headers = vec![exact(UNDELIVERED_HEADER, UNREACHABLE)];
-    let rule = Some(Rule::HttpResponseHeadersMatch(HttpHeadersMatch { headers }));
-    OutlierDetection {
-        error_matcher: Some(MatchPredicate { rule }),
-    }
+    let rule = Some(Rule::HttpResponseHeadersMatch(message!(HttpHeadersMatch { headers })));
+    message!(OutlierDetection {
+        error_matcher: Some(message!(MatchPredicate { rule })),
+    })
 }
 
 fn mark(filter: AccessLogFilter, name: &str, value: &str) -> ResponseMapper {
-    ResponseMapper {
+    message!(ResponseMapper {
         filter: Some(filter),
         headers_to_add: header_options(&HeaderEdits {
             set: vec![(name.into(), value.into())],
             ..HeaderEdits::default()
         }),
-        ..ResponseMapper::default()
-    }
+    })
 }
 
 fn filter(specifier: FilterSpecifier) -> AccessLogFilter {
-    AccessLogFilter {
+    message!(AccessLogFilter {
         filter_specifier: Some(specifier),
-    }
+    })
 }
 
 fn flags(any: &[&str]) -> AccessLogFilter {
     let flags = any.iter().map(|&flag| flag.to_owned()).collect();
-    filter(FilterSpecifier::ResponseFlagFilter(ResponseFlagFilter { flags }))
+    filter(FilterSpecifier::ResponseFlagFilter(message!(ResponseFlagFilter { flags })))
 }
 
 fn exact(name: &str, value: &str) -> HeaderMatcher {
-    HeaderMatcher {
+    message!(HeaderMatcher {
         name: name.into(),
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Exact(value.into())))),
-        ..HeaderMatcher::default()
-    }
+    })
 }

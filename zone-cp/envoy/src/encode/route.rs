@@ -40,6 +40,7 @@ use ursa_model::{
         mesh_retry::ResetFormat,
     },
 };
+use ursa_zone_xds::message;
 
 use super::{
     balancer, caller,
@@ -57,7 +58,7 @@ use crate::plan::{
 };
 
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
-    RouteConfiguration {
+    message!(RouteConfiguration {
         name: name.into(),
         // Do not validate cluster names. A cluster may arrive slightly later, and rejecting the
         // routes for that would block all their other changes.
@@ -65,40 +66,37 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         request_headers_to_remove: config.strip_request_headers.clone(),
         response_headers_to_remove: vec![UNDELIVERED_HEADER.into(), BROKEN_HEADER.into()],
         virtual_hosts: match config.hosts.as_slice() {
-            [] => vec![VirtualHost {
+            [] => vec![message!(VirtualHost {
                 name: names::without_variant(name).into(),
                 domains: vec!["*".into()],
                 typed_per_filter_config: guards(&config.guards).collect(),
                 routes: path_refusals(config).chain(config.routes.iter().flat_map(routes)).collect(),
                 include_request_attempt_count: numbers_attempts(&config.routes),
-                ..VirtualHost::default()
-            }],
+            })],
             hosts => hosts.iter().map(host).collect(),
         },
         ignore_port_in_host_matching: !config.hosts.is_empty(),
-        ..RouteConfiguration::default()
-    }
+    })
 }
 
 /// Encodes the routes that refuse paths which are not normalized, if the other routes need that.
 fn path_refusals(config: &RouteConfig) -> impl Iterator<Item = RouteMessage> {
-    let refusal = |(pattern, invert_match): (&str, bool)| RouteMessage {
-        name: "unnormalized_path".into(),
-        r#match: Some(MatchMessage {
-            headers: vec![HeaderMatcher {
-                name: ":path".into(),
-                header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
-                invert_match,
-                ..HeaderMatcher::default()
-            }],
-            ..matcher(&RouteMatch::all(PathMatchPlan::Prefix("/".into())))
-        }),
-        action: Some(route::Action::DirectResponse(DirectResponseAction {
-            status: 400,
-            body: Some(inline_text("a route now needs normalized paths: open a new connection")),
-            ..DirectResponseAction::default()
-        })),
-        ..RouteMessage::default()
+    let refusal = |(pattern, invert_match): (&str, bool)| {
+        message!(RouteMessage {
+            name: "unnormalized_path".into(),
+            r#match: Some(message!(MatchMessage {
+                headers: vec![message!(HeaderMatcher {
+                    name: ":path".into(),
+                    header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
+                    invert_match,
+                })],
+                ..matcher(&RouteMatch::all(PathMatchPlan::Prefix("/".into())))
+            })),
+            action: Some(route::Action::DirectResponse(message!(DirectResponseAction {
+                status: 400,
+                body: Some(inline_text("a route now needs normalized paths: open a new connection")),
+            }))),
+        })
     };
     let tests = [(ASCII_PATH, true), (UNRESOLVED_PATH, false)].into_iter();
     tests.filter(|_| config.needs_normalized_paths).map(refusal)
@@ -112,13 +110,12 @@ fn guards(filters: &[FilterExtension]) -> impl Iterator<Item = (String, Any)> + 
 
 fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     // An empty configuration switches a filter on. Source: Envoy, `FilterConfig` in `config/route/v3/route_components.proto`.
-    let on = pack_any(FilterConfig {
+    let on = pack_any(message!(FilterConfig {
         config: Some(Any::default()),
-        ..FilterConfig::default()
-    });
+    }));
     let filters = plan.filters.iter().map(|filter| (filter.name.to_owned(), filter.message()));
     let filters = filters.chain(guards(&plan.guards));
-    VirtualHost {
+    message!(VirtualHost {
         name: plan.domain.clone(),
         domains: vec![plan.domain.clone()],
         routes: plan.routes.iter().flat_map(routes).collect(),
@@ -129,8 +126,7 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
         request_headers_to_add: header_options(&plan.request_headers),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: header_options(&plan.response_headers),
-        ..VirtualHost::default()
-    }
+    })
 }
 
 fn retries(plan: &RoutePlan) -> Option<&RetryPolicy> {
@@ -171,20 +167,19 @@ fn routes(plan: &RoutePlan) -> Vec<RouteMessage> {
 }
 
 fn route(plan: &RoutePlan) -> RouteMessage {
-    RouteMessage {
+    message!(RouteMessage {
         name: plan.name.clone(),
         r#match: Some(matcher(&plan.matcher)),
         action: Some(match &plan.action {
             RouteActionPlan::Forward(forward) => route::Action::Route(action(forward)),
             RouteActionPlan::Redirect(to) => route::Action::Redirect(redirect(to)),
-            RouteActionPlan::Respond { status, body } => route::Action::DirectResponse(DirectResponseAction {
+            RouteActionPlan::Respond { status, body } => route::Action::DirectResponse(message!(DirectResponseAction {
                 status: *status,
                 body: (!body.is_empty()).then(|| inline_text(body)),
-                ..DirectResponseAction::default()
-            }),
+            })),
         }),
         request_body_buffer_limit: match &plan.action {
-            RouteActionPlan::Forward(forward) => forward.buffer_limit.map(|value| UInt64Value { value }),
+            RouteActionPlan::Forward(forward) => forward.buffer_limit.map(|value| message!(UInt64Value { value })),
             RouteActionPlan::Redirect(_) | RouteActionPlan::Respond { .. } => None,
         },
         typed_per_filter_config: filters(plan),
@@ -192,8 +187,7 @@ fn route(plan: &RoutePlan) -> RouteMessage {
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: header_options(&plan.response_headers),
         response_headers_to_remove: plan.response_headers.remove.clone(),
-        ..RouteMessage::default()
-    }
+    })
 }
 
 fn filters(plan: &RoutePlan) -> HashMap<String, Any> {
@@ -206,7 +200,7 @@ fn filters(plan: &RoutePlan) -> HashMap<String, Any> {
 }
 
 pub(crate) fn matcher(plan: &RouteMatch) -> MatchMessage {
-    MatchMessage {
+    message!(MatchMessage {
         path_specifier: Some(match &plan.path {
             PathMatchPlan::Exact(path) => PathSpecifier::Path(path.clone()),
             PathMatchPlan::Prefix(path) => PathSpecifier::Prefix(path.clone()),
@@ -221,15 +215,14 @@ pub(crate) fn matcher(plan: &RouteMatch) -> MatchMessage {
         query_parameters: plan
             .query
             .iter()
-            .map(|q| QueryParameterMatcher {
+            .map(|q| message!(QueryParameterMatcher {
                 name: q.name.clone(),
                 query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(text(&q.test))),
-            })
+            }))
             .collect(),
         runtime_fraction: plan.share.map(fraction),
         filter_state: plan.caller.as_ref().map(caller::matchers).unwrap_or_default(),
-        ..MatchMessage::default()
-    }
+    })
 }
 
 fn method(name: &str) -> HeaderMatch {
@@ -243,7 +236,7 @@ fn method(name: &str) -> HeaderMatch {
 fn header(plan: &HeaderMatch) -> HeaderMatcher {
     let value = || plan.value.clone();
     let text = |test: TextMatch| HeaderMatchSpecifier::StringMatch(text(&test));
-    HeaderMatcher {
+    message!(HeaderMatcher {
         name: plan.name.clone(),
         header_match_specifier: Some(match plan.kind {
             HeaderMatchType::Present => HeaderMatchSpecifier::PresentMatch(true),
@@ -254,20 +247,19 @@ fn header(plan: &HeaderMatch) -> HeaderMatcher {
             HeaderMatchType::Prefix => text(TextMatch::Prefix(value())),
             HeaderMatchType::RegularExpression => text(TextMatch::Regex(value())),
         }),
-        ..HeaderMatcher::default()
-    }
+    })
 }
 
 pub(crate) fn header_options(edits: &HeaderEdits) -> Vec<HeaderValueOption> {
-    let option = |(name, value): &(String, String), action: HeaderAppendAction| HeaderValueOption {
-        header: Some(HeaderValue {
-            key: name.clone(),
-            value: format_safe(value).into_owned(),
-            ..HeaderValue::default()
-        }),
-        append_action: action.into(),
-        keep_empty_value: value.is_empty(),
-        ..HeaderValueOption::default()
+    let option = |(name, value): &(String, String), action: HeaderAppendAction| {
+        message!(HeaderValueOption {
+            header: Some(message!(HeaderValue {
+                key: name.clone(),
+                value: format_safe(value).into_owned(),
+            })),
+            append_action: action.into(),
+            keep_empty_value: value.is_empty(),
+        })
     };
     let set = edits.set.iter().map(|h| option(h, HeaderAppendAction::OverwriteIfExistsOrAdd));
     set.chain(edits.add.iter().map(|h| option(h, HeaderAppendAction::AppendIfExistsOrAdd)))
@@ -287,26 +279,24 @@ fn format_safe(value: &str) -> Cow<'_, str> {
 /// `config/route/v3/route_components.proto`.
 fn weighted_cluster(target: &WeightedTarget) -> ClusterWeight {
     let headers = target.headers.as_deref().cloned().unwrap_or_default();
-    ClusterWeight {
+    message!(ClusterWeight {
         name: target.cluster.clone(),
         weight: Some(uint(target.weight)),
         request_headers_to_add: header_options(&headers.request),
         request_headers_to_remove: headers.request.remove,
         response_headers_to_add: header_options(&headers.response),
         response_headers_to_remove: headers.response.remove,
-        ..ClusterWeight::default()
-    }
+    })
 }
 
 fn action(plan: &ForwardAction) -> RouteAction {
     let clusters = match plan.targets.as_slice() {
         [only] if only.headers.is_none() => ClusterSpecifier::Cluster(only.cluster.clone()),
-        many => ClusterSpecifier::WeightedClusters(WeightedCluster {
+        many => ClusterSpecifier::WeightedClusters(message!(WeightedCluster {
             clusters: many.iter().map(weighted_cluster).collect(),
-            ..WeightedCluster::default()
-        }),
+        })),
     };
-    let mut action = RouteAction {
+    let mut action = message!(RouteAction {
         cluster_specifier: Some(clusters),
         timeout: plan.timeout.map(duration),
         idle_timeout: plan.idle_timeout.map(duration),
@@ -318,18 +308,16 @@ fn action(plan: &ForwardAction) -> RouteAction {
         request_mirror_policies: plan
             .mirrors
             .iter()
-            .map(|m| RequestMirrorPolicy {
+            .map(|m| message!(RequestMirrorPolicy {
                 cluster: m.cluster.clone(),
                 runtime_fraction: Some(fraction(m.share)),
                 // Keep the original `Host` header on mirrored requests. By default Envoy appends
                 // `-shadow`, which the server would not recognise.
                 disable_shadow_host_suffix_append: true,
-                ..RequestMirrorPolicy::default()
-            })
+            }))
             .collect(),
         hash_policy: plan.hash.iter().map(balancer::hash).collect(),
-        ..RouteAction::default()
-    };
+    });
     match &plan.path_rewrite {
         Some(PathRewritePlan::Prefix(path)) => action.prefix_rewrite = path.clone(),
         Some(PathRewritePlan::Regex { pattern, with }) => action.regex_rewrite = Some(substitution(pattern, with)),
@@ -339,14 +327,14 @@ fn action(plan: &ForwardAction) -> RouteAction {
 }
 
 fn substitution(pattern: &str, with: &str) -> RegexMatchAndSubstitute {
-    RegexMatchAndSubstitute {
+    message!(RegexMatchAndSubstitute {
         pattern: Some(regex(pattern)),
         substitution: with.into(),
-    }
+    })
 }
 
 fn redirect(plan: &RedirectPlan) -> RedirectAction {
-    RedirectAction {
+    message!(RedirectAction {
         host_redirect: plan.host.clone().unwrap_or_default(),
         port_redirect: plan.port.unwrap_or_default(),
         response_code: match plan.status {
@@ -365,48 +353,46 @@ fn redirect(plan: &RedirectPlan) -> RedirectAction {
                 PathRewriteSpecifier::RegexRewrite(substitution(pattern, with))
             }
         }),
-        ..RedirectAction::default()
-    }
+    })
 }
 
 fn retry(plan: &RetryPolicy) -> RetryMessage {
     let methods = plan.retriable_methods.iter().map(|m| header(&method(m)));
-    RetryMessage {
+    message!(RetryMessage {
         retry_on: plan.retry_on.clone(),
         num_retries: plan.num_retries.map(uint),
         per_try_timeout: plan.per_try_timeout.map(duration),
-        retry_back_off: plan.back_off.as_ref().map(|b| RetryBackOff {
+        retry_back_off: plan.back_off.as_ref().map(|b| message!(RetryBackOff {
             base_interval: Some(duration(b.base)),
             max_interval: b.max.map(duration),
-        }),
-        rate_limited_retry_back_off: plan.rate_limited_back_off.as_ref().map(|b| RateLimitedRetryBackOff {
+        })),
+        rate_limited_retry_back_off: plan.rate_limited_back_off.as_ref().map(|b| message!(RateLimitedRetryBackOff {
             reset_headers: b
                 .reset_headers
                 .iter()
-                .map(|h| ResetHeader {
+                .map(|h| message!(ResetHeader {
                     name: h.name.clone(),
                     format: match h.format {
                         ResetFormat::Seconds => ResetHeaderFormat::Seconds,
                         ResetFormat::UnixTimestamp => ResetHeaderFormat::UnixTimestamp,
                     }
                     .into(),
-                })
+                }))
                 .collect(),
             max_interval: b.max.map(duration),
-        }),
+        })),
         retriable_status_codes: plan.retriable_status_codes.clone(),
         retriable_headers: plan.retriable_response_headers.iter().map(header).collect(),
         retriable_request_headers: methods.chain(plan.retriable_request_headers.iter().map(header)).collect(),
         retry_host_predicate: plan.host_predicates.iter().map(host_predicate).collect(),
-        retry_priority: plan.previous_priorities.map(|update_frequency| RetryPriority {
+        retry_priority: plan.previous_priorities.map(|update_frequency| message!(RetryPriority {
             name: "envoy.retry_priorities.previous_priorities".into(),
-            config_type: Some(retry_priority::ConfigType::TypedConfig(pack_any(PreviousPrioritiesConfig {
-                update_frequency,
-            }))),
-        }),
+            config_type: Some(retry_priority::ConfigType::TypedConfig(pack_any(message!(
+                PreviousPrioritiesConfig { update_frequency }
+            )))),
+        })),
         host_selection_retry_max_attempts: plan.host_selection_max_attempts.unwrap_or_default(),
-        ..RetryMessage::default()
-    }
+    })
 }
 
 fn host_predicate(plan: &HostPredicate) -> RetryHostPredicate {
@@ -416,16 +402,16 @@ fn host_predicate(plan: &HostPredicate) -> RetryHostPredicate {
             pack_any(PreviousHostsPredicate::default()),
         ),
         HostPredicate::OmitHostMetadata(tags) => {
-            let config = OmitHostMetadataConfig {
+            let config = message!(OmitHostMetadataConfig {
                 metadata_match: Some(metadata(&["envoy.lb"], tags)),
-            };
+            });
             ("envoy.retry_host_predicates.omit_host_metadata", pack_any(config))
         }
     };
-    RetryHostPredicate {
+    message!(RetryHostPredicate {
         name: name.into(),
         config_type: Some(retry_host_predicate::ConfigType::TypedConfig(config)),
-    }
+    })
 }
 
 #[cfg(test)]

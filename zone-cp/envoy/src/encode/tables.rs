@@ -31,6 +31,7 @@ use envoy_types::{
 };
 use prost::Message;
 use ursa_model::instances::ID_LENGTH;
+use ursa_zone_xds::message;
 use ursa_zone_xds::{ingress, quotas};
 
 use super::{
@@ -82,9 +83,9 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     let choose = |chain: &FilterChain| {
         act(
             "chain",
-            pack_any(StringValue {
+            pack_any(message!(StringValue {
                 value: chain.name.clone().unwrap_or_default(),
-            }),
+            })),
         )
     };
     let all = chains.iter().map(|chain| DomainMatcher {
@@ -96,17 +97,17 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
         on_match: Some(choose(chain)),
     });
     let domain_matchers = all.filter(|one| !one.domains.is_empty()).collect();
-    let domains = Any {
+    let domains = message!(Any {
         type_url: "type.googleapis.com/xds.type.matcher.v3.ServerNameMatcher".into(),
         value: ServerNameMatcher { domain_matchers }.encode_to_vec(),
-    };
-    Some(Matcher {
-        matcher_type: Some(MatcherType::MatcherTree(MatcherTree {
-            input: Some(extension("sni", pack_any(ServerNameInput {}))),
+    });
+    Some(message!(Matcher {
+        matcher_type: Some(MatcherType::MatcherTree(message!(MatcherTree {
+            input: Some(extension("sni", pack_any(ServerNameInput::default()))),
             tree_type: Some(TreeType::CustomMatch(extension("domains", domains))),
-        })),
+        }))),
         on_no_match: chains.iter().find(|chain| chain.server_names.is_empty()).map(choose).map(Box::new),
-    })
+    }))
 }
 
 /// Builds the filter that asks the control plane for the cluster of a connection's port.
@@ -116,25 +117,24 @@ pub(crate) fn question(mesh: &str, proxy: &str, instance: &str) -> FilterExtensi
         let entries = ingress::KEYS
             .into_iter()
             .zip([proxy.as_str(), instance.as_str(), "%REQUESTED_SERVER_NAME%"]);
-        pack_any(RateLimit {
+        pack_any(message!(RateLimit {
             stat_prefix: ingress::TABLES.into(),
             domain: mesh.clone(),
-            descriptors: vec![RateLimitDescriptor {
+            descriptors: vec![message!(RateLimitDescriptor {
                 entries: entries
-                    .map(|(key, value)| Entry {
+                    .map(|(key, value)| message!(Entry {
                         key: key.into(),
                         value: value.into(),
-                    })
+                    }))
                     .collect(),
-                ..RateLimitDescriptor::default()
-            }],
+            })],
             timeout: Some(duration(ingress::TIMEOUT)),
             failure_mode_deny: false,
-            rate_limit_service: Some(RateLimitServiceConfig {
+            rate_limit_service: Some(message!(RateLimitServiceConfig {
                 grpc_service: Some(grpc(quotas::cluster::CLUSTER)),
                 transport_api_version: ApiVersion::V3.into(),
-            }),
-        })
+            })),
+        }))
     })
 }
 
@@ -172,32 +172,29 @@ pub(super) fn lookup() -> Any {
 }
 
 fn set(on_new_connection: Vec<FilterStateValue>) -> Any {
-    pack_any(Config {
-        on_new_connection,
-        ..Config::default()
-    })
+    pack_any(message!(Config { on_new_connection }))
 }
 
 fn as_text(value: FilterStateValue) -> FilterStateValue {
-    FilterStateValue {
+    message!(FilterStateValue {
         factory_key: "envoy.string".into(),
         ..value
-    }
+    })
 }
 
 /// Returns the filter state that a CEL expression computes. It stays unset if the expression fails.
 fn computed(key: &str, expression: &str) -> FilterStateValue {
     let mut value = caller::value(key, &format!("%CEL({expression})%"));
     if let Some(Value::FormatString(format)) = &mut value.value {
-        let cel_config = Some(CelExpressionConfig {
+        let cel_config = Some(message!(CelExpressionConfig {
             enable_string_conversion: true,
             enable_string_concat: true,
             enable_string_functions: true,
-        });
-        format.formatters.push(TypedExtensionConfig {
+        }));
+        format.formatters.push(message!(TypedExtensionConfig {
             name: "envoy.formatter.cel".into(),
-            typed_config: Some(pack_any(Cel { cel_config })),
-        });
+            typed_config: Some(pack_any(message!(Cel { cel_config }))),
+        }));
     }
     value
 }

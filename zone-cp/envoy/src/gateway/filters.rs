@@ -20,6 +20,7 @@ use ursa_model::kind::mesh_http_route::{
     FilterType, HttpRouteConf,
     cors::{ALL, CorsConf, CorsOrigin},
 };
+use ursa_zone_xds::message;
 
 use crate::{
     encode::{boolean, guard_slot, inline_text, text},
@@ -47,7 +48,7 @@ const MAX_AGE: u32 = 5;
 /// first, so that error responses of later filters get CORS headers and browsers can read them.
 pub(super) fn of_listener() -> [FilterExtension; 2] {
     [
-        FilterExtension::new(CORS, (), |()| pack_any(CorsFilter {})),
+        FilterExtension::new(CORS, (), |()| pack_any(CorsFilter::default())),
         guard_slot::empty(CHAIN),
     ]
 }
@@ -62,34 +63,32 @@ pub(super) fn of_rule(conf: &HttpRouteConf) -> Vec<FilterExtension> {
 /// Returns the filter that shortens redirects. A listener has it only if one of its routes uses it.
 pub(super) fn redirect_script() -> FilterExtension {
     FilterExtension::new(USUAL_PORT, (), |()| {
-        pack_any(Lua {
+        pack_any(message!(Lua {
             source_codes: [(USUAL_PORT.to_owned(), inline_text(REMOVE_USUAL_PORT))].into(),
             clear_route_cache: Some(boolean(false)),
-            ..Lua::default()
-        })
+        }))
     })
 }
 
 /// Makes a route's redirect leave out port 80 after `http` and port 443 after `https`.
 pub(super) fn without_usual_port() -> FilterExtension {
     FilterExtension::new(USUAL_PORT, (), |()| {
-        pack_any(LuaPerRoute {
+        pack_any(message!(LuaPerRoute {
             r#override: Some(Override::Name(USUAL_PORT.into())),
-            ..LuaPerRoute::default()
-        })
+        }))
     })
 }
 
 fn body_limit(bytes: &u64) -> Any {
-    let limit = TypedExtensionConfig {
+    let limit = message!(TypedExtensionConfig {
         name: "envoy.filters.http.body_size_limit".into(),
-        typed_config: Some(pack_any(BodySizeLimit {
-            max_request_bytes: Some(UInt64Value { value: *bytes }),
-        })),
-    };
-    pack_any(FilterChainConfigPerRoute {
-        filter_chain: Some(FilterChain { filters: vec![limit] }),
-    })
+        typed_config: Some(pack_any(message!(BodySizeLimit {
+            max_request_bytes: Some(message!(UInt64Value { value: *bytes })),
+        }))),
+    });
+    pack_any(message!(FilterChainConfigPerRoute {
+        filter_chain: Some(message!(FilterChain { filters: vec![limit] })),
+    }))
 }
 
 fn cors_policy(conf: &CorsConf) -> Any {
@@ -102,7 +101,7 @@ fn cors_policy(conf: &CorsConf) -> Any {
         }
     };
     let origins = conf.allow_origins.iter().filter_map(|origin| origin_pattern(origin));
-    pack_any(CorsPolicy {
+    pack_any(message!(CorsPolicy {
         allow_origin_string_match: origins.map(|pattern| text(&TextMatch::Regex(pattern))).collect(),
         allow_methods: list(&conf.allow_methods),
         allow_headers: list(&conf.allow_headers),
@@ -110,8 +109,7 @@ fn cors_policy(conf: &CorsConf) -> Any {
         max_age: conf.max_age.unwrap_or(MAX_AGE).to_string(),
         allow_credentials: Some(boolean(conf.allow_credentials)),
         forward_not_matching_preflights: Some(boolean(false)),
-        ..CorsPolicy::default()
-    })
+    }))
 }
 
 fn origin_pattern(origin: &str) -> Option<String> {

@@ -35,6 +35,7 @@ use ursa_model::{
     },
 };
 use ursa_policy::ParsedResource;
+use ursa_zone_xds::message;
 
 use crate::{
     Builder,
@@ -169,11 +170,10 @@ fn open_paths(conf: &JwtConf) -> Vec<String> {
 }
 
 fn hide_cookies((): &()) -> Any {
-    pack_any(Lua {
+    pack_any(message!(Lua {
         default_source_code: Some(inline_text(&format!("local PREFIX = {COOKIES:?}\n{HIDE_COOKIES}"))),
         clear_route_cache: Some(boolean(false)),
-        ..Lua::default()
-    })
+    }))
 }
 
 /// The gateway's settings as the OpenID Connect client of a provider.
@@ -245,15 +245,18 @@ impl Client {
     }
 
     fn encode(&self) -> Any {
-        let path = |path: &str| PathMatcher {
-            rule: Some(path_matcher::Rule::Path(text(&TextMatch::Exact(path.into())))),
+        let path = |path: &str| {
+            message!(PathMatcher {
+                rule: Some(path_matcher::Rule::Path(text(&TextMatch::Exact(path.into())))),
+            })
         };
-        let header = |name: &str, pattern: &str| HeaderMatcher {
-            name: name.into(),
-            header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
-            ..HeaderMatcher::default()
+        let header = |name: &str, pattern: &str| {
+            message!(HeaderMatcher {
+                name: name.into(),
+                header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
+            })
         };
-        let config = OAuth2Config {
+        let config = message!(OAuth2Config {
             token_endpoint: Some(self.server.encode()),
             authorization_endpoint: self.endpoints.authorization.clone(),
             end_session_endpoint: self.endpoints.end_session.clone().unwrap_or_default(),
@@ -280,18 +283,17 @@ impl Client {
             deny_redirect_matcher: vec![header("sec-fetch-mode", NO_NAVIGATION)],
             allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),
             cookie_configs: Some(lax_cookies()),
-            ..OAuth2Config::default()
-        };
-        pack_any(OAuth2 { config: Some(config) })
+        });
+        pack_any(message!(OAuth2 { config: Some(config) }))
     }
 
     fn credentials(&self) -> OAuth2Credentials {
         let cookie = |name: &str| format!("{COOKIES}{name}");
-        OAuth2Credentials {
+        message!(OAuth2Credentials {
             client_id: self.id.clone(),
             token_secret: Some(sds(&self.secret)),
             token_formation: Some(TokenFormation::HmacSecret(sds(&self.cookie_key))),
-            cookie_names: Some(CookieNames {
+            cookie_names: Some(message!(CookieNames {
                 bearer_token: cookie("access"),
                 oauth_hmac: cookie("mac"),
                 oauth_expires: cookie("expires"),
@@ -299,21 +301,19 @@ impl Client {
                 refresh_token: cookie("refresh"),
                 oauth_nonce: cookie("nonce"),
                 code_verifier: cookie("verifier"),
-            }),
-            ..OAuth2Credentials::default()
-        }
+            })),
+        })
     }
 }
 
 /// Sets `SameSite=Lax` on the login's cookies, so that a browser omits them from the POSTs and script requests of other sites.
 fn lax_cookies() -> CookieConfigs {
     let lax = || {
-        Some(CookieConfig {
+        Some(message!(CookieConfig {
             same_site: SameSite::Lax.into(),
-            ..CookieConfig::default()
-        })
+        }))
     };
-    CookieConfigs {
+    message!(CookieConfigs {
         bearer_token_cookie_config: lax(),
         oauth_hmac_cookie_config: lax(),
         oauth_expires_cookie_config: lax(),
@@ -321,5 +321,5 @@ fn lax_cookies() -> CookieConfigs {
         refresh_token_cookie_config: lax(),
         oauth_nonce_cookie_config: lax(),
         code_verifier_cookie_config: lax(),
-    }
+    })
 }

@@ -28,6 +28,7 @@ use ursa_model::{
 };
 use ursa_policy::{InboundRules, OutboundResourceRules};
 use ursa_zone_world::proxy::PROXY;
+use ursa_zone_xds::message;
 
 use super::{Effect, Inbound};
 use crate::{
@@ -258,26 +259,26 @@ struct File {
 
 impl File {
     fn encode(&self) -> Any {
-        let text = |text: &String| Value {
-            kind: Some(value::Kind::StringValue(text.clone())),
+        let text = |text: &String| {
+            message!(Value {
+                kind: Some(value::Kind::StringValue(text.clone())),
+            })
         };
         let format = match &self.line {
-            Line::Text(text) => substitution_format_string::Format::TextFormatSource(DataSource {
+            Line::Text(text) => substitution_format_string::Format::TextFormatSource(message!(DataSource {
                 specifier: Some(data_source::Specifier::InlineString(format!("{text}\n"))),
-                ..DataSource::default()
-            }),
-            Line::Fields(fields) => substitution_format_string::Format::JsonFormat(Struct {
+            })),
+            Line::Fields(fields) => substitution_format_string::Format::JsonFormat(message!(Struct {
                 fields: fields.iter().map(|(key, value)| (key.clone(), text(value))).collect(),
-            }),
+            })),
         };
-        pack_any(FileAccessLog {
+        pack_any(message!(FileAccessLog {
             path: self.path.clone(),
-            access_log_format: Some(AccessLogFormat::LogFormat(SubstitutionFormatString {
+            access_log_format: Some(AccessLogFormat::LogFormat(message!(SubstitutionFormatString {
                 omit_empty_values: self.omit_empty,
                 format: Some(format),
-                ..SubstitutionFormatString::default()
-            })),
-        })
+            }))),
+        }))
     }
 }
 

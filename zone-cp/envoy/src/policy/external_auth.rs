@@ -22,6 +22,7 @@ use envoy_types::{
 };
 use serde::Serialize;
 use ursa_model::kind::external_auth::{ALL_HEADERS, AuthProtocol, ExternalAuth};
+use ursa_zone_xds::message;
 
 use crate::encode::grpc;
 use crate::{
@@ -70,23 +71,22 @@ pub(crate) struct Check {
 /// Returns a filter that answers every request with 503. It asks `cluster`, which must have no hosts.
 pub(crate) fn refusal(cluster: String) -> FilterExtension {
     FilterExtension::new(FILTER, cluster, |cluster| {
-        pack_any(ExtAuthz {
+        pack_any(message!(ExtAuthz {
             services: Some(Services::GrpcService(grpc(cluster))),
             ..closed_on_failure()
-        })
+        }))
     })
 }
 
 /// Returns the settings that all checks share. A check that fails gives 503, because Envoy's default of 403 would look like a denial.
 fn closed_on_failure() -> ExtAuthz {
-    ExtAuthz {
+    message!(ExtAuthz {
         transport_api_version: ApiVersion::V3.into(),
-        status_on_error: Some(HttpStatus {
+        status_on_error: Some(message!(HttpStatus {
             code: StatusCode::ServiceUnavailable.into(),
-        }),
+        })),
         charge_cluster_response_stats: Some(boolean(false)),
-        ..ExtAuthz::default()
-    }
+    })
 }
 
 impl Check {
@@ -105,28 +105,26 @@ impl Check {
             .filter(|_| is_http)
             .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
         let copies_all = is_http && conf.response_headers.iter().any(|name| name == ALL_HEADERS);
-        pack_any(ExtAuthz {
+        pack_any(message!(ExtAuthz {
             services: Some(match conf.protocol {
                 AuthProtocol::Http => Services::HttpService(self.http_service()),
-                AuthProtocol::Grpc => Services::GrpcService(GrpcService {
+                AuthProtocol::Grpc => Services::GrpcService(message!(GrpcService {
                     timeout: Some(duration(conf.timeout())),
                     ..grpc(&self.cluster)
-                }),
+                })),
             }),
             failure_mode_allow: conf.fail_open,
             allowed_headers: headers(&conf.request_headers).or_else(|| headers([ALL_HEADERS]).filter(|_| is_http)),
             disallowed_headers: headers(withheld),
-            with_request_body: conf.max_body_bytes.map(|max_request_bytes| BufferSettings {
-                max_request_bytes,
-                ..BufferSettings::default()
-            }),
+            with_request_body: conf
+                .max_body_bytes
+                .map(|max_request_bytes| message!(BufferSettings { max_request_bytes })),
             validate_mutations: true,
-            decoder_header_mutation_rules: copies_all.then(|| HeaderMutationRules {
+            decoder_header_mutation_rules: copies_all.then(|| message!(HeaderMutationRules {
                 disallow_expression: Some(regex(OF_ANSWER)),
-                ..HeaderMutationRules::default()
-            }),
+            })),
             ..closed_on_failure()
-        })
+        }))
     }
 
     fn http_service(&self) -> HttpService {
@@ -138,31 +136,29 @@ impl Check {
         let names = &self.conf.request_headers;
         let reads_type = names.is_empty() || self.conf.is_requested(ALL_HEADERS) || self.conf.is_requested(CONTENT_TYPE.0);
         let added = added.chain(reads_type.then_some(CONTENT_TYPE));
-        let added = added.map(|(key, value)| HeaderValue {
-            key: key.into(),
-            value: value.into(),
-            ..HeaderValue::default()
+        let added = added.map(|(key, value)| {
+            message!(HeaderValue {
+                key: key.into(),
+                value: value.into(),
+            })
         });
-        HttpService {
-            server_uri: Some(HttpUri {
+        message!(HttpService {
+            server_uri: Some(message!(HttpUri {
                 uri: format!("http://{}", self.cluster),
                 http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
                 timeout: Some(duration(self.conf.timeout())),
-            }),
+            })),
             // Remove a trailing slash, because the appended request path begins with one.
             path_prefix: self.conf.path_prefix.trim_end_matches('/').to_owned(),
-            authorization_request: Some(AuthorizationRequest {
+            authorization_request: Some(message!(AuthorizationRequest {
                 headers_to_add: added.collect(),
-                ..AuthorizationRequest::default()
-            }),
-            authorization_response: Some(AuthorizationResponse {
+            })),
+            authorization_response: Some(message!(AuthorizationResponse {
                 allowed_upstream_headers: headers(&self.conf.response_headers),
                 // A service may renew its session cookie in a response that allows the request.
                 allowed_client_headers_on_success: headers(["set-cookie"]),
-                ..AuthorizationResponse::default()
-            }),
-            ..HttpService::default()
-        }
+            })),
+        })
     }
 }
 
@@ -173,5 +169,5 @@ fn headers(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<ListStrin
         name => TextMatch::Exact(name.to_ascii_lowercase()),
     };
     let patterns: Vec<_> = names.into_iter().map(|name| text(&pattern(name.as_ref()))).collect();
-    (!patterns.is_empty()).then_some(ListStringMatcher { patterns })
+    (!patterns.is_empty()).then_some(message!(ListStringMatcher { patterns }))
 }

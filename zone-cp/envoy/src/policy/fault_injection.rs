@@ -23,6 +23,7 @@ use ursa_model::{
     kind::mesh_fault_injection::{FaultInjectionConf, HttpFaultConf, MAX_FAULTS},
 };
 use ursa_policy::InboundRules;
+use ursa_zone_xds::message;
 
 use super::{Effect, Inbound};
 use crate::{
@@ -103,25 +104,23 @@ impl Injected {
 
     fn encode(&self) -> Any {
         let share = |millionths: u32| fraction(millionths).default_value;
-        pack_any(HttpFault {
-            abort: self.abort.map(|(status, of)| FaultAbort {
+        pack_any(message!(HttpFault {
+            abort: self.abort.map(|(status, of)| message!(FaultAbort {
                 percentage: share(of),
                 error_type: Some(ErrorType::HttpStatus(status)),
-                ..FaultAbort::default()
-            }),
-            delay: self.delay.map(|(value, of)| FaultDelay {
+            })),
+            delay: self.delay.map(|(value, of)| message!(FaultDelay {
                 percentage: share(of),
                 fault_delay_secifier: Some(FaultDelaySecifier::FixedDelay(duration(value))),
-            }),
-            response_rate_limit: self.bandwidth.map(|(limit_kbps, of)| FaultRateLimit {
+            })),
+            response_rate_limit: self.bandwidth.map(|(limit_kbps, of)| message!(FaultRateLimit {
                 percentage: share(of),
-                limit_type: Some(LimitType::FixedLimit(FixedLimit { limit_kbps })),
-            }),
+                limit_type: Some(LimitType::FixedLimit(message!(FixedLimit { limit_kbps }))),
+            })),
             // Disable these statistics. Otherwise any caller could create statistics with arbitrary
             // names through a header.
             disable_downstream_cluster_stats: true,
-            ..HttpFault::default()
-        })
+        }))
     }
 }
 

@@ -13,6 +13,7 @@ use envoy_types::{
     },
     util::pack_any,
 };
+use ursa_zone_xds::message;
 
 use crate::plan::FilterExtension;
 
@@ -37,18 +38,18 @@ fn spellings(name: &str) -> Vec<String> {
 }
 
 fn without(headers: &BTreeSet<String>) -> Any {
-    let remove = |header: &String| HeaderMutation {
-        action: Some(Action::Remove(header.clone())),
+    let remove = |header: &String| {
+        message!(HeaderMutation {
+            action: Some(Action::Remove(header.clone())),
+        })
     };
-    pack_any(HeaderFilter {
-        mutations: Some(Mutations {
+    pack_any(message!(HeaderFilter {
+        mutations: Some(message!(Mutations {
             request_mutations: headers.iter().map(remove).collect(),
             // Some servers merge a request's trailers into its headers.
             request_trailers_mutations: headers.iter().map(remove).collect(),
-            ..Mutations::default()
-        }),
-        ..HeaderFilter::default()
-    })
+        })),
+    }))
 }
 
 #[cfg(test)]

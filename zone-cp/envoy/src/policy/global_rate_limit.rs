@@ -16,7 +16,7 @@ use envoy_types::{
                     },
                 },
             },
-            extensions::filters::http::ratelimit::v3::{RateLimit as Filter, RateLimitPerRoute, rate_limit_per_route::VhRateLimitsOptions},
+            extensions::filters::http::ratelimit::v3::{RateLimit as Filter, RateLimitPerRoute},
             r#type::v3::FractionalPercent,
         },
         google::protobuf::Any,
@@ -33,6 +33,7 @@ use ursa_model::{
     },
 };
 use ursa_policy::{InboundRules, RuleOrigin};
+use ursa_zone_xds::message;
 
 use super::{Effect, Inbound};
 use crate::{
@@ -72,24 +73,20 @@ struct RateLimitFilter {
 
 impl RateLimitFilter {
     fn encode(&self) -> Any {
-        pack_any(Filter {
+        pack_any(message!(Filter {
             // This domain is only a placeholder. Each route overrides it with the name of its mesh.
             domain: "mesh".into(),
             timeout: Some(duration(RATE_LIMIT_TIMEOUT)),
             rate_limited_as_resource_exhausted: true,
-            rate_limit_service: Some(RateLimitServiceConfig {
+            rate_limit_service: Some(message!(RateLimitServiceConfig {
                 grpc_service: Some(grpc(self.cluster)),
                 transport_api_version: ApiVersion::V3.into(),
-            }),
-            filter_enabled: Some(RuntimeFractionalPercent {
-                default_value: Some(FractionalPercent {
-                    numerator: self.percent,
-                    ..FractionalPercent::default()
-                }),
+            })),
+            filter_enabled: Some(message!(RuntimeFractionalPercent {
+                default_value: Some(message!(FractionalPercent { numerator: self.percent })),
                 runtime_key: self.runtime_key.into(),
-            }),
-            ..Filter::default()
-        })
+            })),
+        }))
     }
 }
 
@@ -160,22 +157,18 @@ impl Limit {
     }
 
     fn encode(&self) -> Any {
-        let quota = GenericKey {
+        let quota = message!(GenericKey {
             descriptor_key: KEY.into(),
             descriptor_value: self.terms.text(),
-            ..GenericKey::default()
-        };
-        pack_any(RateLimitPerRoute {
-            vh_rate_limits: VhRateLimitsOptions::Ignore.into(),
+        });
+        pack_any(message!(RateLimitPerRoute {
             domain: self.mesh.clone(),
-            rate_limits: vec![RateLimit {
-                actions: vec![Action {
+            rate_limits: vec![message!(RateLimit {
+                actions: vec![message!(Action {
                     action_specifier: Some(ActionSpecifier::GenericKey(quota)),
-                }],
-                ..RateLimit::default()
-            }],
-            ..RateLimitPerRoute::default()
-        })
+                })],
+            })],
+        }))
     }
 }
 

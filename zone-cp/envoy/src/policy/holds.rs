@@ -20,6 +20,7 @@ use envoy_types::{
 use ursa_model::kind::mesh_service::ServiceState;
 use ursa_zone_world::services::scaled_deployment;
 use ursa_zone_xds::holds::{MAX_HOLD_TIME, ScaleFromZeroHold};
+use ursa_zone_xds::message;
 
 use super::http_route::RouteBackend;
 use crate::encode::grpc;
@@ -38,23 +39,22 @@ const RESPONSE_TIMEOUT: Duration = MAX_HOLD_TIME.saturating_add(Duration::from_s
 /// Returns the HTTP filter that holds requests while a service scales up from zero. The filter does nothing until a route enables it.
 pub(crate) fn of_listener() -> FilterExtension {
     FilterExtension::new(FILTER, (), |()| {
-        pack_any(ExtAuthz {
+        pack_any(message!(ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),
-            services: Some(Services::GrpcService(GrpcService {
+            services: Some(Services::GrpcService(message!(GrpcService {
                 timeout: Some(duration(RESPONSE_TIMEOUT)),
                 ..grpc("system_ads")
-            })),
+            }))),
             // If the control plane is unreachable, the request is forwarded at once.
             failure_mode_allow: true,
             // Send only the method. Without this list, the control plane would get all headers,
             // including tokens and cookies.
-            allowed_headers: Some(ListStringMatcher {
+            allowed_headers: Some(message!(ListStringMatcher {
                 patterns: vec![text(&TextMatch::Exact(":method".into()))],
-            }),
+            })),
             charge_cluster_response_stats: Some(boolean(false)),
             stat_prefix: "scale_from_zero".into(),
-            ..ExtAuthz::default()
-        })
+        }))
     })
 }
 
@@ -79,10 +79,9 @@ pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Opti
 }
 
 fn per_route(hold: &ScaleFromZeroHold) -> Any {
-    pack_any(ExtAuthzPerRoute {
-        r#override: Some(Override::CheckSettings(CheckSettings {
+    pack_any(message!(ExtAuthzPerRoute {
+        r#override: Some(Override::CheckSettings(message!(CheckSettings {
             context_extensions: hold.context(),
-            ..CheckSettings::default()
-        })),
-    })
+        }))),
+    }))
 }

@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_jwt::{ClaimToHeader, HeaderSource, JwtConf, JwtPresence, JwtProviderConf, JwtSources};
 use ursa_zone_world::external_sources::JwksByUrl;
+use ursa_zone_xds::message;
 
 use super::{
     forged_headers,
@@ -130,7 +131,7 @@ struct Authentication {
 
 impl Authentication {
     fn encode(&self) -> Any {
-        pack_any(JwtAuthentication {
+        pack_any(message!(JwtAuthentication {
             providers: self
                 .providers
                 .iter()
@@ -139,20 +140,21 @@ impl Authentication {
             rules: self
                 .rules
                 .iter()
-                .map(|(matching, need, of)| RequirementRule {
+                .map(|(matching, need, of)| message!(RequirementRule {
                     r#match: Some(route_matcher(matching)),
                     requirement_type: (*need != JwtPresence::Ignored).then(|| RequirementType::Requires(self.requirement(*need, of))),
-                })
+                }))
                 .collect(),
             // Leave `bypass_cors_preflight` off. With it, Envoy would forward any OPTIONS request that looks like a CORS preflight,
             // including its body, without a token.
-            ..JwtAuthentication::default()
-        })
+        }))
     }
 
     fn requirement(&self, need: JwtPresence, of: &[String]) -> JwtRequirement {
-        let one = |requires| JwtRequirement {
-            requires_type: Some(requires),
+        let one = |requires| {
+            message!(JwtRequirement {
+                requires_type: Some(requires),
+            })
         };
         let all = self.providers.iter().map(|(provider, _)| &provider.name);
         let names = all.clone().filter(|name| of.is_empty() || of.contains(name));
@@ -160,10 +162,10 @@ impl Authentication {
         if any.is_empty() {
             // Another policy removed the provider that this rule names, so no token is valid.
             any.extend(all.take(1).map(|name| {
-                one(RequiresType::ProviderAndAudiences(ProviderWithAudiences {
+                one(RequiresType::ProviderAndAudiences(message!(ProviderWithAudiences {
                     provider_name: name.clone(),
                     audiences: vec![NOBODY.into()],
-                }))
+                })))
             }));
         }
         if need == JwtPresence::Optional {
@@ -172,7 +174,7 @@ impl Authentication {
         // Envoy rejects a list with only one member.
         match any.len() {
             1 => any.remove(0),
-            _ => one(RequiresType::RequiresAny(JwtRequirementOrList { requirements: any })),
+            _ => one(RequiresType::RequiresAny(message!(JwtRequirementOrList { requirements: any }))),
         }
     }
 }
@@ -199,11 +201,13 @@ fn provider(plan: &JwtProviderConf, keys: &str) -> JwtProvider {
         true => SCHEMES.map(str::to_owned).into(),
         false => vec![header.value_prefix.clone()],
     };
-    let with = |header: &HeaderSource, value_prefix| JwtHeader {
-        name: header.name.clone(),
-        value_prefix,
+    let with = |header: &HeaderSource, value_prefix| {
+        message!(JwtHeader {
+            name: header.name.clone(),
+            value_prefix,
+        })
     };
-    JwtProvider {
+    message!(JwtProvider {
         issuer: plan.issuer.clone(),
         audiences: plan.audiences.clone(),
         forward: plan.forward,
@@ -217,22 +221,20 @@ fn provider(plan: &JwtProviderConf, keys: &str) -> JwtProvider {
         from_cookies: from.cookies,
         claim_to_headers: plan.claims_to_headers.iter().map(claim).collect(),
         jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(inline_text(keys))),
-        ..JwtProvider::default()
-    }
+    })
 }
 
 /// Encodes a claim that is copied to a header. A dot selects a nested claim, unless the name is a URL, as with Auth0's custom claims.
 fn claim(plan: &ClaimToHeader) -> JwtClaimToHeader {
-    let header = JwtClaimToHeader {
+    let header = message!(JwtClaimToHeader {
         header_name: plan.header.clone(),
-        ..JwtClaimToHeader::default()
-    };
+    });
     if plan.claim.contains(['/', ':']) {
-        let claim_path = vec![PathSegment { key: plan.claim.clone() }];
-        return JwtClaimToHeader { claim_path, ..header };
+        let claim_path = vec![message!(PathSegment { key: plan.claim.clone() })];
+        return message!(JwtClaimToHeader { claim_path, ..header });
     }
-    JwtClaimToHeader {
+    message!(JwtClaimToHeader {
         claim_name: plan.claim.clone(),
         ..header
-    }
+    })
 }

@@ -29,6 +29,7 @@ use ursa_model::{
     kind::mesh_rate_limit::{LocalHttpLimit, LocalRateLimit, RateLimitConf, RatePerInterval, is_status},
 };
 use ursa_policy::InboundRules;
+use ursa_zone_xds::message;
 
 use super::{Effect, Inbound};
 use crate::{
@@ -55,10 +56,9 @@ impl Effect for RateLimits {
 
     fn inbound_filters(&self) -> Vec<FilterExtension> {
         let empty = |(): &()| {
-            pack_any(HttpLimit {
+            pack_any(message!(HttpLimit {
                 stat_prefix: HTTP_STATS.into(),
-                ..HttpLimit::default()
-            })
+            }))
         };
         vec![FilterExtension::new(HTTP, (), empty)]
     }
@@ -95,11 +95,10 @@ fn limit_connections(local: Option<&LocalRateLimit>, chain: &mut FilterChain) {
             crate::encode::CONNECTION_LIMIT,
             Bucket::from(rate),
             |bucket: &Bucket| {
-                pack_any(NetworkLimit {
+                pack_any(message!(NetworkLimit {
                     stat_prefix: NETWORK_STATS.into(),
                     token_bucket: Some(bucket.encode()),
-                    ..NetworkLimit::default()
-                })
+                }))
             },
         ));
     }
@@ -123,11 +122,11 @@ impl From<RatePerInterval> for Bucket {
 
 impl Bucket {
     fn encode(&self) -> TokenBucket {
-        TokenBucket {
+        message!(TokenBucket {
             max_tokens: self.tokens,
             tokens_per_fill: Some(uint(self.tokens)),
             fill_interval: Some(duration(self.interval)),
-        }
+        })
     }
 }
 
@@ -160,18 +159,17 @@ impl RequestLimit {
 
     fn encode(&self) -> Any {
         let always = || Some(encode::fraction(1_000_000));
-        let limit = HttpLimit {
+        let limit = message!(HttpLimit {
             stat_prefix: HTTP_STATS.into(),
             status: self
                 .status
                 .and_then(|code| i32::try_from(code).ok())
-                .map(|code| HttpStatus { code }),
+                .map(|code| message!(HttpStatus { code })),
             token_bucket: Some(self.bucket.encode()),
             filter_enabled: always(),
             filter_enforced: always(),
             response_headers_to_add: iter::once(&self.headers).flat_map(encode::header_options).collect(),
-            ..HttpLimit::default()
-        };
+        });
         pack_any(if self.per_client { for_each_client(limit) } else { limit })
     }
 }
@@ -179,27 +177,23 @@ impl RequestLimit {
 /// Gives each client address its own token bucket. It uses a rate limit descriptor without a value, for which Envoy creates one bucket per
 /// distinct value.
 fn for_each_client(limit: HttpLimit) -> HttpLimit {
-    let address = Action {
-        action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress {})),
-    };
-    let each = LocalRateLimitDescriptor {
-        entries: vec![Entry {
+    let address = message!(Action {
+        action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress::default())),
+    });
+    let each = message!(LocalRateLimitDescriptor {
+        entries: vec![message!(Entry {
             key: "remote_address".into(),
             value: String::new(),
-        }],
+        })],
         token_bucket: limit.token_bucket,
-        ..LocalRateLimitDescriptor::default()
-    };
-    HttpLimit {
-        rate_limits: vec![RateLimit {
-            actions: vec![address],
-            ..RateLimit::default()
-        }],
+    });
+    message!(HttpLimit {
+        rate_limits: vec![message!(RateLimit { actions: vec![address] })],
         descriptors: vec![each],
         always_consume_default_token_bucket: Some(encode::boolean(false)),
         max_dynamic_descriptors: Some(uint(MAX_CLIENTS)),
         ..limit
-    }
+    })
 }
 
 #[cfg(test)]

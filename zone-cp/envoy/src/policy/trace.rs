@@ -32,6 +32,7 @@ use ursa_model::{
 };
 use ursa_policy::{ParsedResource, ProxyPolicies};
 use ursa_zone_world::world::MeshSnapshot;
+use ursa_zone_xds::message;
 
 use super::collectors::{self, Collector};
 use crate::{
@@ -221,11 +222,10 @@ impl Tracer {
                     _ => self.service.clone(),
                 };
                 FilterExtension::new("envoy.tracers.datadog", (cluster, service), |(cluster, service)| {
-                    pack_any(DatadogConfig {
+                    pack_any(message!(DatadogConfig {
                         collector_cluster: cluster.clone(),
                         service_name: service.clone(),
-                        ..DatadogConfig::default()
-                    })
+                    }))
                 })
             }
             TraceBackendType::OpenTelemetry => {
@@ -265,7 +265,7 @@ impl Zipkin {
         } else {
             TraceContextOption::UseB3
         };
-        pack_any(ZipkinConfig {
+        pack_any(message!(ZipkinConfig {
             trace_context_option: context.into(),
             collector_cluster: self.cluster.clone(),
             collector_endpoint: self.path.clone(),
@@ -273,8 +273,7 @@ impl Zipkin {
             trace_id_128bit: self.long_ids,
             shared_span_context: Some(boolean(self.shared_context)),
             collector_endpoint_version: version.into(),
-            ..ZipkinConfig::default()
-        })
+        }))
     }
 }
 
@@ -291,33 +290,35 @@ struct Otel {
 
 /// Returns a sampler that follows a request's `traceparent`, and otherwise traces a share in millionths.
 fn parent_based_sampler(share: u32) -> TypedExtensionConfig {
-    let sampler = |name: &str, config| TypedExtensionConfig {
-        name: name.to_owned(),
-        typed_config: Some(config),
+    let sampler = |name: &str, config| {
+        message!(TypedExtensionConfig {
+            name: name.to_owned(),
+            typed_config: Some(config),
+        })
     };
     let sampling_percentage = fraction(share).default_value;
-    let by_ratio = pack_any(TraceIdRatioBasedSamplerConfig { sampling_percentage });
+    let by_ratio = pack_any(message!(TraceIdRatioBasedSamplerConfig { sampling_percentage }));
     let wrapped_sampler = Some(sampler("trace_id_ratio_based", by_ratio));
-    sampler("parent_based", pack_any(ParentBasedSamplerConfig { wrapped_sampler }))
+    sampler("parent_based", pack_any(message!(ParentBasedSamplerConfig { wrapped_sampler })))
 }
 
 impl Otel {
     fn encode(&self) -> Any {
-        let http = |url: &String| HttpService {
-            http_uri: Some(HttpUri {
-                uri: url.clone(),
-                timeout: Some(duration(TIMEOUT)),
-                http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
-            }),
-            ..HttpService::default()
+        let http = |url: &String| {
+            message!(HttpService {
+                http_uri: Some(message!(HttpUri {
+                    uri: url.clone(),
+                    timeout: Some(duration(TIMEOUT)),
+                    http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
+                })),
+            })
         };
-        pack_any(OpenTelemetryConfig {
+        pack_any(message!(OpenTelemetryConfig {
             service_name: self.service.clone(),
             http_service: self.url.as_ref().map(http),
             grpc_service: self.url.is_none().then(|| grpc(&self.cluster)),
             sampler: self.share_of_new_traces.map(parent_based_sampler),
-            ..OpenTelemetryConfig::default()
-        })
+        }))
     }
 }
 

@@ -53,7 +53,7 @@ fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
             };
             let (why, is_name) = (&row.why, row.field == "name");
             assert_eq!(review(&row.good, None).is_ok(), !is_name, "{why}");
-            for old in [None, Some(&row.good).filter(|_| !is_name)] {
+            for old in [None, (!is_name).then_some(&row.good)] {
                 let Refusal { code, message } = review(&row.bad, old).expect_err(why);
                 let field = message.trim_start_matches("metadata.");
                 assert!(code == 422 && field.starts_with(&row.field), "{why}: {message}");

@@ -28,7 +28,7 @@ pub(super) fn find(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>,
     let has_same_spec = old.is_some_and(|old| old.data.get("spec") == new.data.get("spec"));
     let mut found = empty_fields(kind, &spec, "spec").tolerated_if(has_same_spec);
 
-    let here = Some(place.zone.as_str()).filter(|_| !objects::is_global(new));
+    let here = (!objects::is_global(new)).then_some(place.zone.as_str());
     let has_same_zone = old.is_some_and(|old| old.labels().get(ZONE) == new.labels().get(ZONE));
     let ScopeWidenings { refused, warnings } = zone_label(kind, new.labels(), here).tolerated_if(has_same_zone);
     for one in refused.0 {

@@ -107,11 +107,11 @@ fn pod_becomes_a_dataplane_and_its_service_a_mesh_service() {
 fn dataplane(cluster: &Cluster) -> PutOp {
     let wanted = cluster.wanted("shop", StoreState::default().view(), &place());
     assert_eq!(wanted.wrong, BTreeMap::new());
-    let puts = wanted.ops.into_iter().filter_map(|op| match op {
+    let mut puts = wanted.ops.into_iter().filter_map(|op| match op {
         WriteOp::Put(put) if put.key.kind() == Kind::Dataplane => Some(put),
         _ => None,
     });
-    puts.last().unwrap()
+    puts.next_back().unwrap()
 }
 
 #[test]

@@ -21,7 +21,7 @@ impl Config {
         for (setting, file) in [
             ("global.token_file", self.global.token_file.as_ref()),
             ("vault.token_file", self.vault.token_file.as_ref()),
-            ("vault.jwt_file", Some(&self.vault.jwt_file).filter(|_| !self.vault.role.is_empty())),
+            ("vault.jwt_file", (!self.vault.role.is_empty()).then_some(&self.vault.jwt_file)),
             ("kubernetes.global_api.ca_file", api.map(|api| &api.ca_file)),
             ("kubernetes.global_api.token_file", api.map(|api| &api.token_file)),
         ] {

@@ -21,6 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use ursa_test_kit::patience;
 use ursa_zone_envoy::snapshot::{ProxySnapshot, XdsType};
+use ursa_zone_xds::message;
 
 type Snapshots = BTreeMap<String, Arc<ProxySnapshot>>;
 
@@ -116,19 +117,20 @@ impl Subscription {
         self.answered = true;
         let resources = wanted
             .keys()
-            .map(|name| Any {
-                type_url: kind.type_url().into(),
-                value: all[name].bytes.to_vec(),
+            .map(|name| {
+                message!(Any {
+                    type_url: kind.type_url().into(),
+                    value: all[name].bytes.to_vec(),
+                })
             })
             .collect();
         self.sent = wanted;
-        Some(DiscoveryResponse {
+        Some(message!(DiscoveryResponse {
             version_info: self.nonce.to_string(),
             nonce: format!("{}-{}", kind.short(), self.nonce),
             type_url: kind.type_url().into(),
             resources,
-            ..DiscoveryResponse::default()
-        })
+        }))
     }
 }
 

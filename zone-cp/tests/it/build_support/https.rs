@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use axum::Router;
 use hyper_util::rt::TokioIo;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -57,7 +58,11 @@ impl PublicCa {
     pub async fn connect(&self, stream: TcpStream, name: &str) -> Result<TlsStream<TcpStream>, String> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let connected = TlsConnector::from(Arc::new(config)).connect(name.to_owned().try_into().unwrap(), stream);
         connected.await.map_err(|error| error.to_string())
     }
@@ -69,7 +74,9 @@ impl PublicCa {
             CertificateDer::from_pem_slice(pem.as_bytes()),
             PrivateKeyDer::from_pem_slice(pem.as_bytes()),
         );
-        let config = ServerConfig::builder()
+        let config = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_no_client_auth()
             .with_single_cert(vec![chain.unwrap()], key.unwrap());
         let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));

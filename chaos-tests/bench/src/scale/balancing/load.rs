@@ -88,7 +88,7 @@ impl PhaseResults {
     /// The largest distance of an instance's share from a third, among all runs of 300 calls.
     pub(super) fn largest_swing(&self) -> f64 {
         let of_run = |run| (1..=3).map(move |number| share(run, |call| call.instance == Some(format!("backend-{number}"))));
-        let shares = self.calls.chunks_exact(300).flat_map(of_run);
+        let shares = self.calls.as_chunks::<300>().0.iter().flat_map(|run| of_run(run.as_slice()));
         shares.map(|share| (share - 1.0 / 3.0).abs()).fold(0.0, f64::max)
     }
 

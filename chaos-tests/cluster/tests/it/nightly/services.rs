@@ -293,8 +293,8 @@ impl Cell<'_> {
             (Some(words), _) if is_strict && !inside.is_empty() => (failed(outside), Some(words)),
             (_, To::Pods(_)) if is_mixed => (self.answers(|_| true), Some("at their addresses in plain text")),
             // The event is on the Service that the alias names.
-            _ if is_mixed && is_strict => (inside, Some("get no calls").filter(|_| self.shape.name != "alias")),
-            _ if is_mixed => (self.answers(|_| true), Some("in plain text").filter(|_| self.shape.name != "alias")),
+            _ if is_mixed && is_strict => (inside, (self.shape.name != "alias").then_some("get no calls")),
+            _ if is_mixed => (self.answers(|_| true), (self.shape.name != "alias").then_some("in plain text")),
             _ if self.shape.name == "node-local" && !inside.is_empty() => (inside, Some("only a preference")),
             _ => self.as_in_kubernetes(),
         }

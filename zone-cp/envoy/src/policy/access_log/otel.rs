@@ -11,6 +11,7 @@ use envoy_types::{
 use serde::Serialize;
 use serde_json::Value;
 use ursa_model::kind::mesh_access_log::{LogField, OtelLogBackend};
+use ursa_zone_xds::message;
 
 use super::{Traffic, of_node};
 use crate::{encode::grpc, plan::FilterExtension, policy::collectors};
@@ -60,9 +61,9 @@ fn each_text(value: &mut Value, change: &dyn Fn(&str) -> String) {
 }
 
 fn text(text: &str) -> AnyValue {
-    AnyValue {
+    message!(AnyValue {
         value: Some(any_value::Value::StringValue(text.into())),
-    }
+    })
 }
 
 /// Parses protobuf's JSON form of an `AnyValue`. A plain string is kept, and any other value becomes its JSON text.
@@ -76,12 +77,12 @@ fn any_value(value: &Value) -> AnyValue {
             "boolValue" => any_value::Value::BoolValue(value.as_bool()?),
             "intValue" => any_value::Value::IntValue(number()?),
             "doubleValue" => any_value::Value::DoubleValue(value.as_f64()?),
-            "arrayValue" => any_value::Value::ArrayValue(ArrayValue {
+            "arrayValue" => any_value::Value::ArrayValue(message!(ArrayValue {
                 values: list(value).iter().map(any_value).collect(),
-            }),
-            "kvlistValue" => any_value::Value::KvlistValue(KeyValueList {
+            })),
+            "kvlistValue" => any_value::Value::KvlistValue(message!(KeyValueList {
                 values: list(value).iter().map(key_value).collect(),
-            }),
+            })),
             _ => return None,
         })
     };
@@ -90,35 +91,34 @@ fn any_value(value: &Value) -> AnyValue {
         .filter(|fields| fields.len() == 1)
         .and_then(|fields| fields.iter().next());
     match only.and_then(|(name, value)| read(name, value)) {
-        Some(value) => AnyValue { value: Some(value) },
+        Some(value) => message!(AnyValue { value: Some(value) }),
         None => text(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
     }
 }
 
 fn key_value(value: &Value) -> KeyValue {
-    KeyValue {
+    message!(KeyValue {
         key: value.get("key").and_then(Value::as_str).unwrap_or_default().into(),
         value: value.get("value").map(any_value),
-        ..KeyValue::default()
-    }
+    })
 }
 
 impl Otel {
     fn encode(&self) -> Any {
-        let attributes = self.attributes.iter().map(|(key, value)| KeyValue {
-            key: key.clone(),
-            value: Some(text(value)),
-            ..KeyValue::default()
+        let attributes = self.attributes.iter().map(|(key, value)| {
+            message!(KeyValue {
+                key: key.clone(),
+                value: Some(text(value)),
+            })
         });
-        pack_any(OpenTelemetryAccessLogConfig {
+        pack_any(message!(OpenTelemetryAccessLogConfig {
             log_name: "MeshAccessLog".into(),
             grpc_service: Some(grpc(&self.cluster)),
             body: Some(any_value(&self.body)),
-            attributes: Some(KeyValueList {
+            attributes: Some(message!(KeyValueList {
                 values: attributes.collect(),
-            }),
-            ..OpenTelemetryAccessLogConfig::default()
-        })
+            })),
+        }))
     }
 }
 

@@ -24,6 +24,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_jwt::{JwtProviderConf, claim_path};
+use ursa_zone_xds::message;
 
 use crate::{
     encode::text,
@@ -49,40 +50,37 @@ fn encode(claims: &Claims) -> Any {
         // presence of a single value, but not of the whole object of claims.
         let has_token = claim(provider, "iss", MatchPattern::PresentMatch(true));
         let fits = all(wanted.iter().map(|(name, values)| claim(provider, name, one_of(values))).collect());
-        let policy = Policy {
-            permissions: vec![Permission {
+        let policy = message!(Policy {
+            permissions: vec![message!(Permission {
                 rule: Some(Rule::Any(true)),
-            }],
+            })],
             principals: vec![all(vec![has_token, principal(Identifier::NotId(Box::new(fits)))])],
-            ..Policy::default()
-        };
+        });
         (provider.clone(), policy)
     };
-    pack_any(Rbac {
-        rules: Some(Rules {
+    pack_any(message!(Rbac {
+        rules: Some(message!(Rules {
             action: Action::Deny.into(),
             policies: claims.iter().map(refused).collect(),
-            ..Rules::default()
-        }),
+        })),
         rules_stat_prefix: "jwt_claims".into(),
-        ..Rbac::default()
-    })
+    }))
 }
 
 fn principal(identifier: Identifier) -> Principal {
-    Principal {
+    message!(Principal {
         identifier: Some(identifier),
-    }
+    })
 }
 
 fn all(ids: Vec<Principal>) -> Principal {
-    principal(Identifier::AndIds(Set { ids }))
+    principal(Identifier::AndIds(message!(Set { ids })))
 }
 
 fn value(pattern: MatchPattern) -> ValueMatcher {
-    ValueMatcher {
+    message!(ValueMatcher {
         match_pattern: Some(pattern),
-    }
+    })
 }
 
 /// Builds a pattern that matches a claim equal to one of the values, or a list that contains one.
@@ -90,27 +88,28 @@ fn value(pattern: MatchPattern) -> ValueMatcher {
 fn one_of(values: &[String]) -> MatchPattern {
     let ways = |wanted: &String| {
         let same = MatchPattern::StringMatch(text(&TextMatch::Exact(wanted.clone())));
-        let in_list = MatchPattern::ListMatch(Box::new(ListMatcher {
+        let in_list = MatchPattern::ListMatch(Box::new(message!(ListMatcher {
             match_pattern: Some(list_matcher::MatchPattern::OneOf(Box::new(value(same.clone())))),
-        }));
+        })));
         [same, in_list].into_iter().chain(wanted.parse().ok().map(MatchPattern::BoolMatch))
     };
-    MatchPattern::OrMatch(OrMatcher {
+    MatchPattern::OrMatch(message!(OrMatcher {
         value_matchers: values.iter().flat_map(ways).map(value).collect(),
-    })
+    }))
 }
 
 fn claim(provider: &str, name: &str, pattern: MatchPattern) -> Principal {
-    let segment = |key: &str| PathSegment {
-        segment: Some(Segment::Key(key.to_owned())),
+    let segment = |key: &str| {
+        message!(PathSegment {
+            segment: Some(Segment::Key(key.to_owned())),
+        })
     };
-    principal(Identifier::SourcedMetadata(SourcedMetadata {
-        metadata_matcher: Some(MetadataMatcher {
+    principal(Identifier::SourcedMetadata(message!(SourcedMetadata {
+        metadata_matcher: Some(message!(MetadataMatcher {
             filter: super::FILTER.into(),
             path: [provider].into_iter().chain(claim_path(name)).map(segment).collect(),
             value: Some(value(pattern)),
             invert: false,
-        }),
-        ..SourcedMetadata::default()
-    }))
+        })),
+    })))
 }

@@ -15,6 +15,7 @@ use envoy_types::{
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 
 use super::*;
+use crate::message;
 use crate::{
     admission::{AdmittedCallers, CallerMatcher},
     guards::GUARD_TYPES,
@@ -35,24 +36,24 @@ fn guards(kind: XdsType) -> [&'static str; 2] {
 
 /// Builds a snapshot whose first chain admits these callers, each named by one letter. Its guards are of the type `kind`.
 fn snapshot(kind: XdsType, callers: &str) -> Arc<ProxySnapshot> {
-    let manager = |routes: &str| HttpConnectionManager {
-        route_specifier: Some(RouteSpecifier::Rds(Rds {
-            route_config_name: routes.into(),
-            ..Rds::default()
-        })),
-        ..HttpConnectionManager::default()
+    let manager = |routes: &str| {
+        message!(HttpConnectionManager {
+            route_specifier: Some(RouteSpecifier::Rds(message!(Rds {
+                route_config_name: routes.into(),
+            }))),
+        })
     };
-    let chain = |guard: &str| FilterChain {
-        filters: vec![Filter {
-            name: if kind == XdsType::Route { "http" } else { guard }.into(),
-            config_type: (kind == XdsType::Route).then(|| ConfigType::TypedConfig(pack_any(manager(guard)))),
-        }],
-        ..FilterChain::default()
+    let chain = |guard: &str| {
+        message!(FilterChain {
+            filters: vec![message!(Filter {
+                name: if kind == XdsType::Route { "http" } else { guard }.into(),
+                config_type: (kind == XdsType::Route).then(|| ConfigType::TypedConfig(pack_any(manager(guard)))),
+            })],
+        })
     };
-    let listener = Listener {
+    let listener = message!(Listener {
         filter_chains: guards(kind).map(chain).into(),
-        ..Listener::default()
-    };
+    });
     let guard = |(name, callers): (&'static str, &str)| {
         let admission = AdmittedCallers {
             allowed: callers.chars().map(|caller| CallerMatcher::under(&caller.to_string())).collect(),
