@@ -34,7 +34,7 @@ pub(super) struct Error(String);
 /// Parses the annotation, which is YAML. An empty one lists no service, as in Kuma.
 pub(super) fn parse(text: &str) -> Result<ReachableBackends, Error> {
     let wrong = |why: &dyn std::fmt::Display| Error(why.to_string());
-    let options = serde_saphyr::options! { with_snippet: false };
+    let options = serde_saphyr::options! { with_snippet: false, coerce_quoted_scalars: true };
     let list: Option<List> = serde_saphyr::from_str_with_options(text, options).map_err(|why| {
         // The parser's messages for a wrong port and for a repeated key speak of its own types and options.
         match ursa_runtime::document::from_yaml(text) {
@@ -76,6 +76,8 @@ mod tests {
         let text = "\u{feff}refs:\r\n- kind: MeshService\r\n  name: redis\r\n  namespace: shop\r\n  port: 6379\r\n- {kind: MeshMultiZoneService, labels: {team: a}}\r\n";
         let refs = parse(text).unwrap().refs;
         assert_eq!((&*refs[0].namespace, refs[0].port, refs[1].labels.len()), ("shop", Some(6379), 1));
+        let quoted = parse(r#"refs: [{kind: MeshService, name: redis, port: "6379"}]"#).unwrap();
+        assert_eq!(quoted.refs[0].port, Some(6379));
         for empty in ["", "{}", "refs: []", "refs:"] {
             assert_eq!(parse(empty), Ok(ReachableBackends::default()), "{empty:?}");
         }

@@ -156,7 +156,7 @@ impl FetchedBootstrap {
     /// It is not valid YAML, or has no admin interface.
     pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidBootstrap> {
         // Disable source snippets in parse errors, because a snippet could contain the token.
-        let options = serde_saphyr::options! { with_snippet: false };
+        let options = serde_saphyr::options! { with_snippet: false, coerce_quoted_scalars: true };
         let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidBootstrap::Yaml)?;
         let control_planes = parsed.control_planes();
         let EnvoyAddress { pipe, socket_address } = parsed.admin.address;
