@@ -4,7 +4,6 @@
 //!
 //! No proposal waits for these tasks, and they do not keep the store open.
 mod check_quorum;
-mod clock;
 mod level;
 mod quorum;
 mod space;
@@ -173,8 +172,7 @@ async fn health(
 /// Publishes the id of the current leader, and detects when the Raft core has stopped. This is the only place that records a panic of the
 /// core.
 ///
-/// In a single-node store, this task also stops openraft's tick timer while the node is leader, because nobody receives heartbeats and
-/// leadership does not expire. With several nodes, [`clock`] decides when the timer runs.
+/// In a single-node store, this task also stops openraft's heartbeat timer while the node is leader, because nobody receives heartbeats.
 async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, leader: watch::Sender<Option<u64>>) {
     loop {
         let now = metrics.borrow_watched().current_leader;

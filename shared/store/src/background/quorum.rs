@@ -1,19 +1,17 @@
 //! Tracks the leader's contact with a majority of the Raft group. A leader that has lost this contact stops acting as leader, so that the
 //! other members can elect a new one. The code calls such a leader "muted". [`super::check_quorum`] decides when this happens. This module
-//! also starts and stops openraft's clock ([`super::clock`]), and adapts the clock's speed to the round-trip times. The module's loop never
-//! waits for the responses to its calls.
+//! also adapts the speed of openraft's clock to the round-trip times. The module's loop never waits for the responses to its calls.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt as _};
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use ursa_runtime::{CancellationToken, heartbeat};
 
 use super::check_quorum::{Action, CheckQuorum, Limits, TickState};
-use super::clock::{self, Clock, Role};
 use crate::defects::{self, InjectedDefect};
 use crate::log;
 use crate::net::call::Method;
@@ -29,7 +27,6 @@ struct TickSample {
     voters: Vec<u64>,
     /// The member to which this node would transfer the leadership.
     next: Option<u64>,
-    role: Role,
     /// The number of committed entries. It is set only if this node leads and has uncommitted entries.
     committing_after: Option<u64>,
 }
@@ -42,7 +39,6 @@ pub(super) async fn run(inner: Weak<Inner>, peers: RaftPeers, closing: Cancellat
     let mut ticker = heartbeat::every(timings.heartbeat, &closing);
     let mut committing_after = None;
     let mut check_quorum = CheckQuorum::Follower;
-    let mut clock = Clock::new(timings.heartbeat);
     let mut led = None;
     // The pending calls to other members: `Hello` calls and leadership transfers. A future returns `true` only for a `Hello` call that got
     // a response.
@@ -60,13 +56,12 @@ pub(super) async fn run(inner: Weak<Inner>, peers: RaftPeers, closing: Cancellat
         let Some(store) = inner.upgrade().map(Store::from) else { return };
         if base.adaptive && adapt(&peers, &base) {
             timings = shared.clock.timings();
-            (ticker, clock) = (heartbeat::every(timings.heartbeat, &closing), Clock::new(timings.heartbeat));
+            ticker = heartbeat::every(timings.heartbeat, &closing);
         }
         let found = take_sample(&store, &peers);
         if std::mem::replace(&mut committing_after, found.committing_after) != committing_after {
             *shared.uncommitted_since.lock() = committing_after.map(|_| Instant::now());
         }
-        set_clock(&store, clock.next(found.role));
         drop(store);
         if led != found.leads {
             if found.leads.is_some() {
@@ -142,15 +137,6 @@ fn take_sample(store: &Store, peers: &RaftPeers) -> TickSample {
     } else if leads && let Some(at) = &metrics.last_quorum_acked {
         contact.seen_ago(at.real_age());
     }
-    let role = match leads {
-        true => Role::Leader {
-            last_entry: metrics.last_log_index,
-            unanswered: contact.now().age(),
-        },
-        false => Role::Other {
-            silence: peers.shared.leader_heard.lock().map(|at| at.elapsed()),
-        },
-    };
     let committed = metrics.cluster_committed.as_ref().map(|id| id.index);
     let committing_after = (leads && committed < metrics.last_log_index).then(|| committed.map_or(0, |index| index + 1));
     let leads = leads.then_some(metrics.current_term);
@@ -159,20 +145,8 @@ fn take_sample(store: &Store, peers: &RaftPeers) -> TickSample {
         leads,
         voters,
         next: store.furthest(&[]),
-        role,
         committing_after,
     }
-}
-
-fn set_clock(store: &Store, action: clock::Action) {
-    let raft = &store.inner().raft;
-    let runs = match action {
-        clock::Action::Run => true,
-        clock::Action::Stop => false,
-        // Request one heartbeat. If the Raft core's queue is full, start the clock instead, which then sends the heartbeat.
-        clock::Action::Heartbeat => raft.trigger().heartbeat().now_or_never().is_none(),
-    };
-    raft.runtime_config().tick(runs);
 }
 
 /// Builds the leadership transfer message. It tells the other members to ignore this leader's lease, and tells `next` to start an election

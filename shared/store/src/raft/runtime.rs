@@ -4,8 +4,8 @@
 //! each write by one or two milliseconds, far longer than the write itself. So a sleep below the timer resolution first yields to other
 //! tasks instead of using a timer.
 //!
-//! When openraft sleeps until its next timer tick, that sleep must not end early. Otherwise openraft repeats the tick in a loop until the
-//! deadline has passed. That loop would never end in a simulation, where time stands still while a task runs.
+//! When openraft sleeps until a deadline, that sleep must not end early. Otherwise openraft sleeps again in a loop until the deadline has
+//! passed. That loop would never end in a simulation, where time stands still while a task runs.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
