@@ -45,7 +45,7 @@ take() {
 take_libraries() {
   local library found
   if [ -z "${SYSTEM:-}" ]; then
-    for library in $(ldd "$1" | grep -o '/[^ :]* '); do take "$library" "$library" 755; done
+    "$here/libraries.sh" "$root" "$1"
     return
   fi
   # The loader has a path. The others have a name, which the loader looks for in /lib.

@@ -11,7 +11,7 @@ cluster=${1:?usage: kuma-images.sh N KUMA ENVOY OUT} programs=$(dirname "$2") en
 # take IMAGE FILE PATH: copies a program or library, with the libraries that it needs.
 take() {
   install -D "$2" "$out/$1$3"
-  { ldd "$2" 2>/dev/null || true; } | awk '{ for (i = 1; i <= NF; i++) if ($i ~ "^/") print $i }' | xargs -r cp -uL --parents -t "$out/$1"
+  "$here/../../images/libraries.sh" "$out/$1" "$2"
 }
 
 build=$(cat "$programs"/{kuma-cp,kuma-dp,kumactl} "$envoy" "${BASH_SOURCE[0]}" | cksum)

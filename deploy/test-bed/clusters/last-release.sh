@@ -12,7 +12,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 rm -rf "$2"
 mkdir -p "$2"/apps/{usr/bin,tmp}
 out=$(realpath "$2")
-PREFIX=localhost/ TAG=old "${OLD_SOURCE:?}/deploy/images/build.sh" "${OLD_PROGRAMS:?}" "$out" "$1"
+# That script keeps each library's path, so they must be in the loader's own folder.
+LD_LIBRARY_PATH=/lib/$HOSTTYPE-linux-gnu PREFIX=localhost/ TAG=old "${OLD_SOURCE:?}/deploy/images/build.sh" "${OLD_PROGRAMS:?}" "$out" "$1"
 go_for_tests -C "$HERE/../apps" build -o "$out/apps/usr/bin/grpc" .
 cp "$(command -v busybox)" "$out/apps/usr/bin/"
 for applet in sh cat date grep httpd sleep timeout wget; do ln -s busybox "$out/apps/usr/bin/$applet"; done

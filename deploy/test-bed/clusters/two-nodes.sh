@@ -16,7 +16,7 @@ programs=$2 root=$3/echo-image
 export ECHO_IMAGE=localhost/echo:test
 rm -rf "$root"
 install -D -s "$programs/echo-workload" "$root/usr/bin/echo-workload"
-ldd "$programs/echo-workload" | grep -o '/[^ :]* ' | while read -r library; do install -D "$library" "$root$library"; done
+"$HERE/../../images/libraries.sh" "$root" "$programs/echo-workload"
 "$HERE/../../images/image.py" "$root.tar" "$ECHO_IMAGE" "$root" 1000 echo-workload
 for node in "$N" "${N}b"; do "$HERE/in.sh" "$node" ctr images import "$root.tar" >/dev/null; done
 

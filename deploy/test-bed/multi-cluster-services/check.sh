@@ -26,7 +26,7 @@ cp "$(command -v nc.openbsd)" "$root/usr/bin/nc"
 for applet in sh awk grep nslookup sleep tail tr; do ln -s busybox "$root/usr/bin/$applet"; done
 # The clients run the first sh of the PATH. BusyBox's would prefer its own nc, which lacks their options.
 cp "$(command -v dash)" "$root/usr/sbin/sh"
-ldd "$root"/usr/bin/{socat,nc} | grep -o '/[^ :]* ' | sort -u | xargs cp -L --parents -t "$root"
+"$HERE/../../images/libraries.sh" "$root" "$root"/usr/bin/{socat,nc}
 "$HERE/../../images/image.py" "$out/image.tar" localhost/socat:1 "$root" 0 sh
 read -ra images < <(grep -ohP 'Image: *"\K[^"]+' "$(module sigs.k8s.io/mcs-api/conformance)/k8s_objects.go" | sort -u | sed 's|^|docker.io/|' | xargs)
 for n in 1 2; do

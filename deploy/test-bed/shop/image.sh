@@ -14,7 +14,7 @@ mkdir -p "$root"/{tmp,usr/bin}
 go_for_tests -C "$HERE/../shop" build -o "$out/shop" .
 for program in "$out/shop" "$(command -v busybox)" "$(command -v redis-server)" "$(command -v redis-cli)"; do
   cp -L "$program" "$root/usr/bin/"
-  { ldd "$program" 2>/dev/null || true; } | awk '{ for (i = 1; i <= NF; i++) if ($i ~ "^/") print $i }' | xargs -r cp -uL --parents -t "$root"
+  "$HERE/../../images/libraries.sh" "$root" "$program"
 done
 for applet in sh rm touch; do ln -s busybox "$root/usr/bin/$applet"; done
 "$HERE/../../images/image.py" "$out/shop.tar" localhost/shop:1 "$root" 0 shop serve
