@@ -171,7 +171,7 @@ spec:
                       type:
                         description: |-
                           The type of gateway.
-                          
+
                           One of DELEGATED.
                         type: string
                     type: object
@@ -217,7 +217,7 @@ spec:
                             interval:
                               description: |-
                                 The interval between probes.
-                                
+
                                 A duration such as 15s.
                               type: string
                             tcp:
@@ -227,7 +227,7 @@ spec:
                             timeout:
                               description: |-
                                 The timeout of one probe.
-                                
+
                                 A duration such as 15s.
                               type: string
                             unhealthyThreshold:
@@ -238,7 +238,7 @@ spec:
                         state:
                           description: |-
                             The state of the inbound. Only an inbound that is `Ready`, the default, counts as healthy.
-                            
+
                             One of Ready, NotReady, Ignored.
                           type: string
                       type: object
@@ -261,13 +261,13 @@ spec:
                         state:
                           description: |-
                             Whether the listener can take calls. Default: `Ready`.
-                            
+
                             One of Ready, NotReady.
                           type: string
                         type:
                           description: |-
                             Whether the listener takes calls from other zones (ingress), or calls to external services (egress).
-                            
+
                             One of Unspecified, ZoneIngress, ZoneEgress.
                           type: string
                       type: object
@@ -285,7 +285,7 @@ spec:
                         backendRef:
                           description: |-
                             The service that gets the calls.
-                            
+
                             The destination of an outbound. If `labels` is set, `name` is ignored.
                           properties:
                             kind:
@@ -432,7 +432,7 @@ spec:
                     type:
                       description: |-
                         The type of `value`.
-                        
+
                         One of SpiffeID, ServiceTag.
                       type: string
                     value:
@@ -486,7 +486,7 @@ spec:
               state:
                 description: |-
                   Whether the service has an endpoint that can take calls. The zone sets it.
-                  
+
                   One of Available, Unavailable.
                 type: string
             type: object
@@ -621,7 +621,7 @@ spec:
                           certificate:
                             description: |-
                               The CA's certificate and its chain, in PEM.
-                              
+
                               A secret value and where it comes from.
                             properties:
                               envVar:
@@ -662,7 +662,7 @@ spec:
                               type:
                                 description: |-
                                   Where the value comes from. Set the corresponding field too.
-                                  
+
                                   One of File, Secret, EnvVar, InsecureInline.
                                 type: string
                             type: object
@@ -670,7 +670,7 @@ spec:
                           privateKey:
                             description: |-
                               The CA's private key, in PEM, without a passphrase.
-                              
+
                               A secret value and where it comes from.
                             properties:
                               envVar:
@@ -711,7 +711,7 @@ spec:
                               type:
                                 description: |-
                                   Where the value comes from. Set the corresponding field too.
-                                  
+
                                   One of File, Secret, EnvVar, InsecureInline.
                                 type: string
                             type: object
@@ -724,7 +724,7 @@ spec:
                           expiry:
                             description: |-
                               Lifetime of a workload certificate. Default 24 h (Kuma: 120 h).
-                              
+
                               A duration such as 15s.
                             type: string
                         type: object
@@ -735,7 +735,7 @@ spec:
                       meshTrustCreation:
                         description: |-
                           Whether the zone creates a MeshTrust with the CA's root. Default: `Enabled`.
-                          
+
                           One of Enabled, Disabled.
                         type: string
                     type: object
@@ -760,7 +760,7 @@ spec:
                           timeout:
                             description: |-
                               The timeout for connecting to the agent.
-                              
+
                               A duration such as 15s.
                             type: string
                         type: object
@@ -770,7 +770,7 @@ spec:
                   type:
                     description: |-
                       The type of issuer. Set the corresponding field too.
-                      
+
                       One of Bundled, Spire, Extension.
                     type: string
                 type: object
@@ -873,7 +873,7 @@ spec:
                     type:
                       description: |-
                         The format of the certificates.
-                        
+
                         One of Pem.
                       type: string
                   type: object
@@ -973,7 +973,7 @@ spec:
                               method:
                                 description: |-
                                   Matches the method of a request. A TCP port cannot check it.
-                                  
+
                                   One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE.
                                 type: string
                               path:
@@ -982,7 +982,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the path.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
                                     type: string
@@ -997,7 +997,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the SNI.
-                                      
+
                                       One of Exact.
                                     type: string
                                   value:
@@ -1011,7 +1011,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the caller's SPIFFE ID.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                     type: string
@@ -1044,7 +1044,7 @@ spec:
                               method:
                                 description: |-
                                   Matches the method of a request. A TCP port cannot check it.
-                                  
+
                                   One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE.
                                 type: string
                               path:
@@ -1053,7 +1053,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the path.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
                                     type: string
@@ -1068,7 +1068,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the SNI.
-                                      
+
                                       One of Exact.
                                     type: string
                                   value:
@@ -1082,7 +1082,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the caller's SPIFFE ID.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                     type: string
@@ -1117,7 +1117,7 @@ spec:
                               method:
                                 description: |-
                                   Matches the method of a request. A TCP port cannot check it.
-                                  
+
                                   One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE.
                                 type: string
                               path:
@@ -1126,7 +1126,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the path.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
                                     type: string
@@ -1141,7 +1141,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the SNI.
-                                      
+
                                       One of Exact.
                                     type: string
                                   value:
@@ -1155,7 +1155,7 @@ spec:
                                   type:
                                     description: |-
                                       How `value` is compared with the caller's SPIFFE ID.
-                                      
+
                                       One of Exact, Prefix.
                                       - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                     type: string
@@ -1172,19 +1172,19 @@ spec:
                         externalAuth:
                           description: |-
                             An external authorization service. An HTTP request passes only if this service allows it too.
-                            
+
                             The settings of external authorization: which service authorizes requests, and which parts of a request it receives.
                           properties:
                             backendRef:
                               description: |-
                                 The authorization service. The reference must match only one service.
-                                
+
                                 A reference to the service that receives a request. `labels` select the service; if several match, the oldest is used. `sectionName` or else `port` selects the port. If both are absent, the service must have exactly one port.
                               properties:
                                 kind:
                                   description: |-
                                     The kind of service, such as `MeshService`.
-                                    
+
                                     One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                     - GatewayBackend: One of a MeshGateway's `backends`.
                                   type: string
@@ -1226,7 +1226,7 @@ spec:
                             protocol:
                               description: |-
                                 How the proxy asks the authorization service.
-                                
+
                                 One of GRPC, HTTP.
                                 - GRPC: The proxy calls the gRPC method `envoy.service.auth.v3.Authorization/Check`, which OPA serves, for example.
                                 - HTTP: The proxy sends a copy of the request without its body. Status 200 allows the request. Any other response is returned to the caller.
@@ -1247,7 +1247,7 @@ spec:
                             timeout:
                               description: |-
                                 Timeout for the authorization service's response. Default: 2s.
-                                
+
                                 A duration such as 15s.
                               type: string
                           type: object
@@ -1260,13 +1260,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose inbounds the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -1356,13 +1356,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose outbound requests the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -1418,7 +1418,7 @@ spec:
                                     kind:
                                       description: |-
                                         The kind of service, such as `MeshService`.
-                                        
+
                                         One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                         - GatewayBackend: One of a MeshGateway's `backends`.
                                       type: string
@@ -1435,7 +1435,7 @@ spec:
                                     requestHeaderModifier:
                                       description: |-
                                         Changes the headers of the requests to this backend. The rule's filters apply afterwards.
-                                        
+
                                         Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
                                       properties:
                                         add:
@@ -1474,7 +1474,7 @@ spec:
                                     responseHeaderModifier:
                                       description: |-
                                         Changes the headers of this backend's responses. The rule's filters apply afterwards.
-                                        
+
                                         Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
                                       properties:
                                         add:
@@ -1566,19 +1566,19 @@ spec:
                                     externalAuth:
                                       description: |-
                                         Asks a service whether each request may pass. Only for gateways.
-                                        
+
                                         The settings of external authorization: which service authorizes requests, and which parts of a request it receives.
                                       properties:
                                         backendRef:
                                           description: |-
                                             The authorization service. The reference must match only one service.
-                                            
+
                                             A reference to the service that receives a request. `labels` select the service; if several match, the oldest is used. `sectionName` or else `port` selects the port. If both are absent, the service must have exactly one port.
                                           properties:
                                             kind:
                                               description: |-
                                                 The kind of service, such as `MeshService`.
-                                                
+
                                                 One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                                 - GatewayBackend: One of a MeshGateway's `backends`.
                                               type: string
@@ -1620,7 +1620,7 @@ spec:
                                         protocol:
                                           description: |-
                                             How the proxy asks the authorization service.
-                                            
+
                                             One of GRPC, HTTP.
                                             - GRPC: The proxy calls the gRPC method `envoy.service.auth.v3.Authorization/Check`, which OPA serves, for example.
                                             - HTTP: The proxy sends a copy of the request without its body. Status 200 allows the request. Any other response is returned to the caller.
@@ -1641,7 +1641,7 @@ spec:
                                         timeout:
                                           description: |-
                                             Timeout for the authorization service's response. Default: 2s.
-                                            
+
                                             A duration such as 15s.
                                           type: string
                                       type: object
@@ -1649,7 +1649,7 @@ spec:
                                     requestHeaderModifier:
                                       description: |-
                                         Changes the headers of the request.
-                                        
+
                                         Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
                                       properties:
                                         add:
@@ -1691,13 +1691,13 @@ spec:
                                         backendRef:
                                           description: |-
                                             The service that gets the copies.
-                                            
+
                                             A reference to the service that receives a request. `labels` select the service; if several match, the oldest is used. `sectionName` or else `port` selects the port. If both are absent, the service must have exactly one port.
                                           properties:
                                             kind:
                                               description: |-
                                                 The kind of service, such as `MeshService`.
-                                                
+
                                                 One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                                 - GatewayBackend: One of a MeshGateway's `backends`.
                                               type: string
@@ -1735,7 +1735,7 @@ spec:
                                         path:
                                           description: |-
                                             The path of the new URL. Default: that of the request.
-                                            
+
                                             A rewrite of the request path. Only the field that corresponds to `type` is set. `ReplacePrefixMatch` requires that all matches of the rule are `PathPrefix`.
                                           properties:
                                             replaceFullPath:
@@ -1747,7 +1747,7 @@ spec:
                                             type:
                                               description: |-
                                                 Which part of the path is replaced.
-                                                
+
                                                 One of ReplaceFullPath, ReplacePrefixMatch.
                                               type: string
                                           type: object
@@ -1758,7 +1758,7 @@ spec:
                                         scheme:
                                           description: |-
                                             The scheme of the new URL. Default: that of the request.
-                                            
+
                                             One of http, https.
                                           type: string
                                         statusCode:
@@ -1769,7 +1769,7 @@ spec:
                                     responseHeaderModifier:
                                       description: |-
                                         Changes the headers of the response.
-                                        
+
                                         Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
                                       properties:
                                         add:
@@ -1808,7 +1808,7 @@ spec:
                                     type:
                                       description: |-
                                         The type of filter.
-                                        
+
                                         One of RequestHeaderModifier, ResponseHeaderModifier, RequestRedirect, URLRewrite, RequestMirror, CORS, ExternalAuth.
                                         - CORS: Answers CORS requests. Only the routes of a gateway can have this filter.
                                         - ExternalAuth: Asks a service whether each request may pass. Only the routes of a gateway can have this filter.
@@ -1836,7 +1836,7 @@ spec:
                                             type:
                                               description: |-
                                                 Which part of the path is replaced.
-                                                
+
                                                 One of ReplaceFullPath, ReplacePrefixMatch.
                                               type: string
                                           type: object
@@ -1852,7 +1852,7 @@ spec:
                               requestTimeout:
                                 description: |-
                                   The timeout for the whole response. It overrides the request timeout of a MeshTimeout. Zero means no limit.
-                                  
+
                                   A duration such as 15s.
                                 type: string
                             type: object
@@ -1879,7 +1879,7 @@ spec:
                                       type:
                                         description: |-
                                           How the header is matched. Default: `Exact`.
-                                          
+
                                           One of Exact, Present, RegularExpression, Absent, Prefix.
                                           - Prefix: Matches a prefix of the header's value. An empty prefix has the same effect as `Present`.
                                         type: string
@@ -1894,7 +1894,7 @@ spec:
                                 method:
                                   description: |-
                                     Matches the method of the request.
-                                    
+
                                     One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE.
                                   type: string
                                 path:
@@ -1903,7 +1903,7 @@ spec:
                                     type:
                                       description: |-
                                         How `value` is compared with the path.
-                                        
+
                                         One of Exact, PathPrefix, RegularExpression.
                                         - PathPrefix: Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
                                       type: string
@@ -1922,7 +1922,7 @@ spec:
                                       type:
                                         description: |-
                                           How `value` is compared with the parameter.
-                                          
+
                                           One of Exact, RegularExpression.
                                         type: string
                                       value:
@@ -1940,13 +1940,13 @@ spec:
                     targetRef:
                       description: |-
                         The services to which the routed requests are addressed, or the gateway at which the requests arrive.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -2044,13 +2044,13 @@ spec:
                     default:
                       description: |-
                         The settings for this traffic. A more specific policy overrides them field by field.
-                        
+
                         The timeouts. Zero disables a timeout, but `connectionTimeout` must not be zero.
                       properties:
                         connectionTimeout:
                           description: |-
                             Maximum time to open a connection. It must not be zero.
-                            
+
                             A duration such as 15s.
                           type: string
                         http:
@@ -2059,31 +2059,31 @@ spec:
                             maxConnectionDuration:
                               description: |-
                                 The age at which a connection is drained and closed.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxStreamDuration:
                               description: |-
                                 Maximum lifetime of a request or stream, even while it sends data.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestHeadersTimeout:
                               description: |-
                                 Maximum time to receive the headers of a request.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestTimeout:
                               description: |-
                                 Maximum time from the end of the request to the end of the response, including retries. `0s` means no limit.
-                                
+
                                 A duration such as 15s.
                               type: string
                             streamIdleTimeout:
                               description: |-
                                 Ends a request after this time without data. Pings do not count as data. A new mesh has 30 minutes.
-                                
+
                                 A duration such as 15s.
                               type: string
                           type: object
@@ -2091,7 +2091,7 @@ spec:
                         idleTimeout:
                           description: |-
                             Closes a TCP connection after this time without data. For HTTP, it closes only the proxy's own idle connections.
-                            
+
                             A duration such as 15s.
                           type: string
                       type: object
@@ -2099,13 +2099,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -2140,13 +2140,13 @@ spec:
                     default:
                       description: |-
                         The settings for these callers. A more specific policy overrides them field by field.
-                        
+
                         The timeouts. Zero disables a timeout, but `connectionTimeout` must not be zero.
                       properties:
                         connectionTimeout:
                           description: |-
                             Maximum time to open a connection. It must not be zero.
-                            
+
                             A duration such as 15s.
                           type: string
                         http:
@@ -2155,31 +2155,31 @@ spec:
                             maxConnectionDuration:
                               description: |-
                                 The age at which a connection is drained and closed.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxStreamDuration:
                               description: |-
                                 Maximum lifetime of a request or stream, even while it sends data.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestHeadersTimeout:
                               description: |-
                                 Maximum time to receive the headers of a request.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestTimeout:
                               description: |-
                                 Maximum time from the end of the request to the end of the response, including retries. `0s` means no limit.
-                                
+
                                 A duration such as 15s.
                               type: string
                             streamIdleTimeout:
                               description: |-
                                 Ends a request after this time without data. Pings do not count as data. A new mesh has 30 minutes.
-                                
+
                                 A duration such as 15s.
                               type: string
                           type: object
@@ -2187,7 +2187,7 @@ spec:
                         idleTimeout:
                           description: |-
                             Closes a TCP connection after this time without data. For HTTP, it closes only the proxy's own idle connections.
-                            
+
                             A duration such as 15s.
                           type: string
                       type: object
@@ -2203,7 +2203,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -2217,7 +2217,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -2237,13 +2237,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -2275,13 +2275,13 @@ spec:
                     default:
                       description: |-
                         The settings for this traffic. A more specific policy overrides them field by field.
-                        
+
                         The timeouts. Zero disables a timeout, but `connectionTimeout` must not be zero.
                       properties:
                         connectionTimeout:
                           description: |-
                             Maximum time to open a connection. It must not be zero.
-                            
+
                             A duration such as 15s.
                           type: string
                         http:
@@ -2290,31 +2290,31 @@ spec:
                             maxConnectionDuration:
                               description: |-
                                 The age at which a connection is drained and closed.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxStreamDuration:
                               description: |-
                                 Maximum lifetime of a request or stream, even while it sends data.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestHeadersTimeout:
                               description: |-
                                 Maximum time to receive the headers of a request.
-                                
+
                                 A duration such as 15s.
                               type: string
                             requestTimeout:
                               description: |-
                                 Maximum time from the end of the request to the end of the response, including retries. `0s` means no limit.
-                                
+
                                 A duration such as 15s.
                               type: string
                             streamIdleTimeout:
                               description: |-
                                 Ends a request after this time without data. Pings do not count as data. A new mesh has 30 minutes.
-                                
+
                                 A duration such as 15s.
                               type: string
                           type: object
@@ -2322,7 +2322,7 @@ spec:
                         idleTimeout:
                           description: |-
                             Closes a TCP connection after this time without data. For HTTP, it closes only the proxy's own idle connections.
-                            
+
                             A duration such as 15s.
                           type: string
                       type: object
@@ -2330,13 +2330,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -2427,13 +2427,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -2478,13 +2478,13 @@ spec:
                                 baseInterval:
                                   description: |-
                                     The base interval of the back-off. Default 25 ms.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                                 maxInterval:
                                   description: |-
                                     The maximum interval between attempts. Default: ten times the base interval.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                               type: object
@@ -2497,7 +2497,7 @@ spec:
                             perTryTimeout:
                               description: |-
                                 The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
-                                
+
                                 A duration such as 15s.
                               type: string
                             rateLimitedBackOff:
@@ -2506,7 +2506,7 @@ spec:
                                 maxInterval:
                                   description: |-
                                     The maximum interval between attempts. Default 300 s.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                                 resetHeaders:
@@ -2518,7 +2518,7 @@ spec:
                                       format:
                                         description: |-
                                           The meaning of the header's value.
-                                          
+
                                           One of Seconds, UnixTimestamp.
                                           - Seconds: Seconds to wait.
                                           - UnixTimestamp: When to retry, in seconds since the Unix epoch.
@@ -2547,13 +2547,13 @@ spec:
                                 baseInterval:
                                   description: |-
                                     The base interval of the back-off. Default 25 ms.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                                 maxInterval:
                                   description: |-
                                     The maximum interval between attempts. Default: ten times the base interval.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                               type: object
@@ -2568,7 +2568,7 @@ spec:
                                   predicate:
                                     description: |-
                                       Which endpoints to avoid.
-                                      
+
                                       One of OmitPreviousHosts, OmitHostsWithTags, OmitPreviousPriorities.
                                     type: string
                                   tags:
@@ -2593,7 +2593,7 @@ spec:
                             perTryTimeout:
                               description: |-
                                 The timeout of each attempt. `0s` disables it. If absent, the route's timeout applies.
-                                
+
                                 A duration such as 15s.
                               type: string
                             rateLimitedBackOff:
@@ -2602,7 +2602,7 @@ spec:
                                 maxInterval:
                                   description: |-
                                     The maximum interval between attempts. Default 300 s.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                                 resetHeaders:
@@ -2614,7 +2614,7 @@ spec:
                                       format:
                                         description: |-
                                           The meaning of the header's value.
-                                          
+
                                           One of Seconds, UnixTimestamp.
                                           - Seconds: Seconds to wait.
                                           - UnixTimestamp: When to retry, in seconds since the Unix epoch.
@@ -2640,7 +2640,7 @@ spec:
                                   type:
                                     description: |-
                                       How the header is matched. Default: `Exact`.
-                                      
+
                                       One of Exact, Present, RegularExpression, Absent, Prefix.
                                       - Prefix: Matches a prefix of the header's value. An empty prefix has the same effect as `Present`.
                                     type: string
@@ -2665,7 +2665,7 @@ spec:
                                   type:
                                     description: |-
                                       How the header is matched. Default: `Exact`.
-                                      
+
                                       One of Exact, Present, RegularExpression, Absent, Prefix.
                                       - Prefix: Matches a prefix of the header's value. An empty prefix has the same effect as `Present`.
                                     type: string
@@ -2697,13 +2697,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -2833,7 +2833,7 @@ spec:
                             baseEjectionTime:
                               description: |-
                                 How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             detectors:
@@ -2908,7 +2908,7 @@ spec:
                             interval:
                               description: |-
                                 The interval at which the proxy evaluates the endpoints, and ends ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
@@ -2926,13 +2926,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -2997,7 +2997,7 @@ spec:
                             baseEjectionTime:
                               description: |-
                                 How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             detectors:
@@ -3072,7 +3072,7 @@ spec:
                             interval:
                               description: |-
                                 The interval at which the proxy evaluates the endpoints, and ends ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
@@ -3093,13 +3093,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -3161,7 +3161,7 @@ spec:
                             baseEjectionTime:
                               description: |-
                                 How long an ejection lasts. It is multiplied by the number of the endpoint's consecutive ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             detectors:
@@ -3236,7 +3236,7 @@ spec:
                             interval:
                               description: |-
                                 The interval at which the proxy evaluates the endpoints, and ends ejections.
-                                
+
                                 A duration such as 15s.
                               type: string
                             maxEjectionPercent:
@@ -3254,13 +3254,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -3416,13 +3416,13 @@ spec:
                                 requestRate:
                                   description: |-
                                     The allowed rate of requests.
-                                    
+
                                     `num` requests or connections in each `interval`.
                                   properties:
                                     interval:
                                       description: |-
                                         The length of the interval. It must be above 50ms.
-                                        
+
                                         A duration such as 15s.
                                       type: string
                                     num:
@@ -3438,13 +3438,13 @@ spec:
                                 connectionRate:
                                   description: |-
                                     The allowed rate of new connections.
-                                    
+
                                     `num` requests or connections in each `interval`.
                                   properties:
                                     interval:
                                       description: |-
                                         The length of the interval. It must be above 50ms.
-                                        
+
                                         A duration such as 15s.
                                       type: string
                                     num:
@@ -3472,7 +3472,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -3486,7 +3486,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -3506,13 +3506,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to. With `rules`, the kind must be `Dataplane`.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -3604,13 +3604,13 @@ spec:
                                 requestRate:
                                   description: |-
                                     The allowed rate of requests.
-                                    
+
                                     `num` requests or connections in each `interval`.
                                   properties:
                                     interval:
                                       description: |-
                                         The length of the interval. It must be above 50ms.
-                                        
+
                                         A duration such as 15s.
                                       type: string
                                     num:
@@ -3626,13 +3626,13 @@ spec:
                                 connectionRate:
                                   description: |-
                                     The allowed rate of new connections.
-                                    
+
                                     `num` requests or connections in each `interval`.
                                   properties:
                                     interval:
                                       description: |-
                                         The length of the interval. It must be above 50ms.
-                                        
+
                                         A duration such as 15s.
                                       type: string
                                     num:
@@ -3652,13 +3652,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -3830,7 +3830,7 @@ spec:
               extension:
                 description: |-
                   An extension of Kuma. It has no effect in Ursa.
-                  
+
                   An extension point for programs built on Kuma. Its effect in Ursa depends on the resource kind that contains it.
                 properties:
                   config:
@@ -3961,7 +3961,7 @@ spec:
               extension:
                 description: |-
                   Calls a cloud function. `type` is `AWSLambda`, `GoogleCloudRun` or `AzureFunctions`. `config` has its `url` and `credentials`.
-                  
+
                   An extension point for programs built on Kuma. Its effect in Ursa depends on the resource kind that contains it.
                 properties:
                   config:
@@ -3984,7 +3984,7 @@ spec:
                   type:
                     description: |-
                       How the service gets its names.
-                      
+
                       One of HostnameGenerator.
                       - HostnameGenerator: The service is called by the names that HostnameGenerators give it. Kuma may store this value as an empty string.
                     type: string
@@ -4007,7 +4007,7 @@ spec:
                       caCert:
                         description: |-
                           The CA that verifies the server's certificate. If absent, the system CAs of the egress machine are used.
-                          
+
                           A secret value and where it comes from.
                         properties:
                           envVar:
@@ -4048,7 +4048,7 @@ spec:
                           type:
                             description: |-
                               Where the value comes from. Set the corresponding field too.
-                              
+
                               One of File, Secret, EnvVar, InsecureInline.
                             type: string
                         type: object
@@ -4056,7 +4056,7 @@ spec:
                       clientCert:
                         description: |-
                           The certificate that the egress presents to the server.
-                          
+
                           A secret value and where it comes from.
                         properties:
                           envVar:
@@ -4097,7 +4097,7 @@ spec:
                           type:
                             description: |-
                               Where the value comes from. Set the corresponding field too.
-                              
+
                               One of File, Secret, EnvVar, InsecureInline.
                             type: string
                         type: object
@@ -4105,7 +4105,7 @@ spec:
                       clientKey:
                         description: |-
                           The private key of `clientCert`.
-                          
+
                           A secret value and where it comes from.
                         properties:
                           envVar:
@@ -4146,7 +4146,7 @@ spec:
                           type:
                             description: |-
                               Where the value comes from. Set the corresponding field too.
-                              
+
                               One of File, Secret, EnvVar, InsecureInline.
                             type: string
                         type: object
@@ -4154,7 +4154,7 @@ spec:
                       mode:
                         description: |-
                           What the egress checks in the server's certificate. By default it checks the CA and the name. `SkipSAN` does not check the name. `SkipCA` and `SkipAll` check nothing.
-                          
+
                           One of Secured, SkipSAN, SkipCA, SkipAll.
                           - Secured: No check is skipped. Kuma may store this value as an empty string.
                         type: string
@@ -4168,7 +4168,7 @@ spec:
                             type:
                               description: |-
                                 How `value` is compared with the certificate's names. Default: `Exact`.
-                                
+
                                 One of Exact, Prefix.
                               type: string
                             value:
@@ -4185,13 +4185,13 @@ spec:
                       max:
                         description: |-
                           The newest allowed TLS version.
-                          
+
                           One of TLSAuto, TLS10, TLS11, TLS12, TLS13.
                         type: string
                       min:
                         description: |-
                           The oldest allowed TLS version.
-                          
+
                           One of TLSAuto, TLS10, TLS11, TLS12, TLS13.
                         type: string
                     type: object
@@ -4277,13 +4277,13 @@ spec:
                         protocol:
                           description: |-
                             The protocol of the connections. Default: `tcp`, which allows any traffic.
-                            
+
                             One of tcp, tls, grpc, http, http2, mysql.
                           type: string
                         type:
                           description: |-
                             The type of `value`. A `Domain` is compared with the SNI, or with the host of a request.
-                            
+
                             One of Domain, IP, CIDR.
                           type: string
                         value:
@@ -4295,7 +4295,7 @@ spec:
                   passthroughMode:
                     description: |-
                       Which connections are allowed. Absent means `Matched`.
-                      
+
                       One of All, Matched, None.
                     type: string
                 type: object
@@ -4303,13 +4303,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -4428,7 +4428,7 @@ spec:
                                   value:
                                     description: |-
                                       How long the request waits.
-                                      
+
                                       A duration such as 15s.
                                     type: string
                                 type: object
@@ -4462,7 +4462,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -4476,7 +4476,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -4496,13 +4496,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -4560,7 +4560,7 @@ spec:
                                   value:
                                     description: |-
                                       How long the request waits.
-                                      
+
                                       A duration such as 15s.
                                     type: string
                                 type: object
@@ -4586,13 +4586,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -4683,13 +4683,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -4768,7 +4768,7 @@ spec:
                             requestHeadersToAdd:
                               description: |-
                                 Headers for the check's request.
-                                
+
                                 Additional headers. `set` replaces an existing header, and `add` appends to it.
                               properties:
                                 add:
@@ -4804,19 +4804,19 @@ spec:
                         initialJitter:
                           description: |-
                             In Kuma, the maximum random delay before the first check. It has no effect in Ursa.
-                            
+
                             A duration such as 15s.
                           type: string
                         interval:
                           description: |-
                             The interval between checks. Default 1 min.
-                            
+
                             A duration such as 15s.
                           type: string
                         intervalJitter:
                           description: |-
                             Maximum random time added to each interval.
-                            
+
                             A duration such as 15s.
                           type: string
                         intervalJitterPercent:
@@ -4825,7 +4825,7 @@ spec:
                         noTrafficInterval:
                           description: |-
                             The check interval that is used until the proxy has sent its first request to the service. Default 1 min.
-                            
+
                             A duration such as 15s.
                           type: string
                         reuseConnection:
@@ -4852,7 +4852,7 @@ spec:
                         timeout:
                           description: |-
                             The timeout of one check. Default 15 s.
-                            
+
                             A duration such as 15s.
                           type: string
                         unhealthyThreshold:
@@ -4863,13 +4863,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -4960,13 +4960,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -5027,7 +5027,7 @@ spec:
                                   ttl:
                                     description: |-
                                       If set, a caller without the cookie gets one with this lifetime.
-                                      
+
                                       A duration such as 15s.
                                     type: string
                                 type: object
@@ -5064,7 +5064,7 @@ spec:
                               type:
                                 description: |-
                                   The part of the request to hash.
-                                  
+
                                   One of Header, Cookie, Connection, QueryParameter, FilterState.
                                 type: string
                             type: object
@@ -5099,7 +5099,7 @@ spec:
                             random:
                               description: |-
                                 Calls a random endpoint. It has no settings.
-                                
+
                                 The empty settings of a load balancing algorithm that has no options.
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
@@ -5109,7 +5109,7 @@ spec:
                                 hashFunction:
                                   description: |-
                                     The function that places endpoints on the ring. Default: `XXHash`.
-                                    
+
                                     One of XXHash, MurmurHash2.
                                   type: string
                                 maxRingSize:
@@ -5123,7 +5123,7 @@ spec:
                             roundRobin:
                               description: |-
                                 Calls the endpoints in turn.
-                                
+
                                 The settings of the round robin balancer.
                               properties:
                                 adaptive:
@@ -5134,7 +5134,7 @@ spec:
                             type:
                               description: |-
                                 The algorithm.
-                                
+
                                 One of RoundRobin, LeastRequest, RingHash, Random, Maglev.
                               type: string
                           type: object
@@ -5169,7 +5169,7 @@ spec:
                                           type:
                                             description: |-
                                               Which zones take over: none, only those in `zones`, all, or all except those in `zones`.
-                                              
+
                                               One of None, Only, Any, AnyExcept.
                                             type: string
                                           zones:
@@ -5227,13 +5227,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -5338,7 +5338,7 @@ spec:
                         mode:
                           description: |-
                             Whether callers need mutual TLS. Default: `Strict`, which accepts only callers of the mesh.
-                            
+
                             One of Permissive, Strict.
                             - Permissive: The inbound also accepts callers that do not use the mesh's mTLS.
                           type: string
@@ -5357,13 +5357,13 @@ spec:
                             max:
                               description: |-
                                 The newest allowed TLS version.
-                                
+
                                 One of TLSAuto, TLS10, TLS11, TLS12, TLS13.
                               type: string
                             min:
                               description: |-
                                 The oldest allowed TLS version.
-                                
+
                                 One of TLSAuto, TLS10, TLS11, TLS12, TLS13.
                               type: string
                           type: object
@@ -5376,13 +5376,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -5477,7 +5477,7 @@ spec:
                     default:
                       description: |-
                         The settings for these callers. A more specific policy overrides them field by field.
-                        
+
                         The log backends. An empty list disables logging.
                       properties:
                         backends:
@@ -5516,7 +5516,7 @@ spec:
                                       type:
                                         description: |-
                                           Whether an entry is a line of text or a JSON object.
-                                          
+
                                           One of Plain, Json.
                                         type: string
                                     type: object
@@ -5599,7 +5599,7 @@ spec:
                                       type:
                                         description: |-
                                           Whether an entry is a line of text or a JSON object.
-                                          
+
                                           One of Plain, Json.
                                         type: string
                                     type: object
@@ -5609,7 +5609,7 @@ spec:
                               type:
                                 description: |-
                                   The type of destination.
-                                  
+
                                   One of Tcp, File, OpenTelemetry.
                                 type: string
                             type: object
@@ -5628,7 +5628,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -5642,7 +5642,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -5662,13 +5662,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -5700,7 +5700,7 @@ spec:
                     default:
                       description: |-
                         The settings for this traffic. A more specific policy overrides them field by field.
-                        
+
                         The log backends. An empty list disables logging.
                       properties:
                         backends:
@@ -5739,7 +5739,7 @@ spec:
                                       type:
                                         description: |-
                                           Whether an entry is a line of text or a JSON object.
-                                          
+
                                           One of Plain, Json.
                                         type: string
                                     type: object
@@ -5822,7 +5822,7 @@ spec:
                                       type:
                                         description: |-
                                           Whether an entry is a line of text or a JSON object.
-                                          
+
                                           One of Plain, Json.
                                         type: string
                                     type: object
@@ -5832,7 +5832,7 @@ spec:
                               type:
                                 description: |-
                                   The type of destination.
-                                  
+
                                   One of Tcp, File, OpenTelemetry.
                                 type: string
                             type: object
@@ -5843,13 +5843,13 @@ spec:
                     targetRef:
                       description: |-
                         The destinations that the settings apply to. `kind: Mesh` means all traffic.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -5942,13 +5942,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies whose outbound connections the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -6001,7 +6001,7 @@ spec:
                                     kind:
                                       description: |-
                                         The kind of service, such as `MeshService`.
-                                        
+
                                         One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                         - GatewayBackend: One of a MeshGateway's `backends`.
                                       type: string
@@ -6034,13 +6034,13 @@ spec:
                     targetRef:
                       description: |-
                         The services to which the routed connections are addressed, or the gateway at which the connections arrive.
-                        
+
                         The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                       properties:
                         kind:
                           description: |-
                             The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                            
+
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                             - GatewayBackend: One of a MeshGateway's `backends`.
                           type: string
@@ -6154,7 +6154,7 @@ spec:
                                   op:
                                     description: |-
                                       The operation.
-                                      
+
                                       One of add, remove, replace, move, copy.
                                     type: string
                                   path:
@@ -6169,7 +6169,7 @@ spec:
                             match:
                               description: |-
                                 Selects what to change. Absent means everything.
-                                
+
                                 Selects Envoy clusters. All fields that are set must match. `origin` selects clusters by their purpose, such as `inbound`.
                               properties:
                                 name:
@@ -6185,7 +6185,7 @@ spec:
                             operation:
                               description: |-
                                 The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-                                
+
                                 One of Add, Remove, Patch, AddFirst, AddBefore, AddAfter, AddLast.
                               type: string
                             value:
@@ -6207,7 +6207,7 @@ spec:
                                   op:
                                     description: |-
                                       The operation.
-                                      
+
                                       One of add, remove, replace, move, copy.
                                     type: string
                                   path:
@@ -6243,7 +6243,7 @@ spec:
                             operation:
                               description: |-
                                 The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-                                
+
                                 One of Add, Remove, Patch, AddFirst, AddBefore, AddAfter, AddLast.
                               type: string
                             value:
@@ -6265,7 +6265,7 @@ spec:
                                   op:
                                     description: |-
                                       The operation.
-                                      
+
                                       One of add, remove, replace, move, copy.
                                     type: string
                                   path:
@@ -6298,7 +6298,7 @@ spec:
                             operation:
                               description: |-
                                 The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-                                
+
                                 One of Add, Remove, Patch, AddFirst, AddBefore, AddAfter, AddLast.
                               type: string
                             value:
@@ -6320,7 +6320,7 @@ spec:
                                   op:
                                     description: |-
                                       The operation.
-                                      
+
                                       One of add, remove, replace, move, copy.
                                     type: string
                                   path:
@@ -6356,7 +6356,7 @@ spec:
                             operation:
                               description: |-
                                 The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-                                
+
                                 One of Add, Remove, Patch, AddFirst, AddBefore, AddAfter, AddLast.
                               type: string
                             value:
@@ -6378,7 +6378,7 @@ spec:
                                   op:
                                     description: |-
                                       The operation.
-                                      
+
                                       One of add, remove, replace, move, copy.
                                     type: string
                                   path:
@@ -6409,7 +6409,7 @@ spec:
                             operation:
                               description: |-
                                 The change. Add a filter with `AddFirst`, `AddBefore`, `AddAfter` or `AddLast`, and anything else with `Add`.
-                                
+
                                 One of Add, Remove, Patch, AddFirst, AddBefore, AddAfter, AddLast.
                               type: string
                             value:
@@ -6425,13 +6425,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -6534,13 +6534,13 @@ spec:
                   mode:
                     description: |-
                       Whether the variables are ignored, optional or required.
-                      
+
                       One of Disabled, Optional, Required.
                     type: string
                   precedence:
                     description: |-
                       Whether this resource or the variables win.
-                      
+
                       One of ExplicitFirst, EnvFirst.
                     type: string
                 type: object
@@ -6548,7 +6548,7 @@ spec:
               protocol:
                 description: |-
                   The transport of OTLP. Default: `grpc`, which access logs need.
-                  
+
                   One of grpc, http.
                 type: string
             type: object
@@ -6658,7 +6658,7 @@ spec:
                         type:
                           description: |-
                             The type of destination.
-                            
+
                             One of Zipkin, Datadog, OpenTelemetry.
                           type: string
                         zipkin:
@@ -6667,7 +6667,7 @@ spec:
                             apiVersion:
                               description: |-
                                 The encoding of spans. Default: `httpJson`.
-                                
+
                                 One of httpJson, httpProto.
                               type: string
                             sharedSpanContext:
@@ -6736,13 +6736,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -6877,7 +6877,7 @@ spec:
                             refreshInterval:
                               description: |-
                                 The interval between pushes. Default 1 min.
-                                
+
                                 A duration such as 15s.
                               type: string
                           type: object
@@ -6904,7 +6904,7 @@ spec:
                                 mode:
                                   description: |-
                                     Which certificate the port uses. Default: `Disabled`, which is plain text.
-                                    
+
                                     One of Disabled, ProvidedTLS, ActiveMTLSBackend.
                                     - ProvidedTLS: Serve metrics with the certificate that was given to the proxy's process.
                                     - ActiveMTLSBackend: Serve metrics with the proxy's mesh identity, for scrapers inside the mesh.
@@ -6916,7 +6916,7 @@ spec:
                         type:
                           description: |-
                             The type of destination.
-                            
+
                             One of Prometheus, OpenTelemetry.
                           type: string
                       type: object
@@ -6938,7 +6938,7 @@ spec:
                                 name:
                                   description: |-
                                     The set of Envoy's metrics.
-                                    
+
                                     One of All, Basic, None.
                                     - Basic: The metrics that dashboards and alerts need.
                                   type: string
@@ -6956,7 +6956,7 @@ spec:
                                 type:
                                   description: |-
                                     How `match` is compared with a metric's name.
-                                    
+
                                     One of Prefix, Regex, Exact, Contains.
                                     - Regex: Matches anywhere in the name, unless the expression is anchored.
                                   type: string
@@ -6974,7 +6974,7 @@ spec:
                                 type:
                                   description: |-
                                     How `match` is compared with a metric's name.
-                                    
+
                                     One of Prefix, Regex, Exact, Contains.
                                     - Regex: Matches anywhere in the name, unless the expression is anchored.
                                   type: string
@@ -6990,13 +6990,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -7129,13 +7129,13 @@ spec:
                           targetRef:
                             description: |-
                               The policy must select these proxies, or a subset of them.
-                              
+
                               The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                             properties:
                               kind:
                                 description: |-
                                   The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                                  
+
                                   One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                   - GatewayBackend: One of a MeshGateway's `backends`.
                                 type: string
@@ -7165,13 +7165,13 @@ spec:
                               targetRef:
                                 description: |-
                                   The destinations that the policy may name in `to`.
-                                  
+
                                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                                 properties:
                                   kind:
                                     description: |-
                                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                                      
+
                                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                                       - GatewayBackend: One of a MeshGateway's `backends`.
                                     type: string
@@ -7260,7 +7260,7 @@ spec:
                     type:
                       description: |-
                         Whether `name` is a user or a group.
-                        
+
                         One of User, Group.
                       type: string
                   type: object
@@ -7407,7 +7407,7 @@ spec:
                               jwks:
                                 description: |-
                                   The keys that tokens are signed with.
-                                  
+
                                   The provider's signing keys. Set either `uri` or `inline`.
                                 properties:
                                   inline:
@@ -7423,13 +7423,13 @@ spec:
                               login:
                                 description: |-
                                   If set, a gateway redirects a browser without a token to this provider, to log in with OpenID Connect.
-                                  
+
                                   The OpenID Connect client settings with which the gateway logs users in at a provider.
                                 properties:
                                   caCert:
                                     description: |-
                                       The CA of the provider's token endpoint. Default: the CAs of the gateway's machine.
-                                      
+
                                       A secret value and where it comes from.
                                     properties:
                                       envVar:
@@ -7470,7 +7470,7 @@ spec:
                                       type:
                                         description: |-
                                           Where the value comes from. Set the corresponding field too.
-                                          
+
                                           One of File, Secret, EnvVar, InsecureInline.
                                         type: string
                                     type: object
@@ -7478,7 +7478,7 @@ spec:
                                   clientAuth:
                                     description: |-
                                       How the gateway sends the client secret. Default: `Post`, unless the discovery document lists only `Basic`.
-                                      
+
                                       One of Basic, Post.
                                     type: string
                                   clientId:
@@ -7487,7 +7487,7 @@ spec:
                                   clientSecret:
                                     description: |-
                                       The gateway's client secret at the provider.
-                                      
+
                                       A secret value and where it comes from.
                                     properties:
                                       envVar:
@@ -7528,7 +7528,7 @@ spec:
                                       type:
                                         description: |-
                                           Where the value comes from. Set the corresponding field too.
-                                          
+
                                           One of File, Secret, EnvVar, InsecureInline.
                                         type: string
                                     type: object
@@ -7594,7 +7594,7 @@ spec:
                                           type:
                                             description: |-
                                               How the header is matched. Default: `Exact`.
-                                              
+
                                               One of Exact, Present, RegularExpression, Absent, Prefix.
                                               - Prefix: Matches a prefix of the header's value. An empty prefix has the same effect as `Present`.
                                             type: string
@@ -7609,7 +7609,7 @@ spec:
                                     method:
                                       description: |-
                                         Matches the method of the request.
-                                        
+
                                         One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE.
                                       type: string
                                     path:
@@ -7618,7 +7618,7 @@ spec:
                                         type:
                                           description: |-
                                             How `value` is compared with the path.
-                                            
+
                                             One of Exact, PathPrefix, RegularExpression.
                                             - PathPrefix: Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
                                           type: string
@@ -7637,7 +7637,7 @@ spec:
                                           type:
                                             description: |-
                                               How `value` is compared with the parameter.
-                                              
+
                                               One of Exact, RegularExpression.
                                             type: string
                                           value:
@@ -7659,7 +7659,7 @@ spec:
                               token:
                                 description: |-
                                   Whether the matching requests need a token.
-                                  
+
                                   One of Required, Optional, Ignored.
                                   - Optional: A request may have no token, but an invalid token is rejected.
                                   - Ignored: The token is not checked.
@@ -7680,7 +7680,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -7694,7 +7694,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -7714,13 +7714,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to; absent means the whole mesh.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -7865,13 +7865,13 @@ spec:
                             requestRate:
                               description: |-
                                 The allowed rate of requests. The interval can be 1 s to 31 days.
-                                
+
                                 `num` requests or connections in each `interval`.
                               properties:
                                 interval:
                                   description: |-
                                     The length of the interval. It must be above 50ms.
-                                    
+
                                     A duration such as 15s.
                                   type: string
                                 num:
@@ -7884,7 +7884,7 @@ spec:
                         mode:
                           description: |-
                             Whether requests above the rate are rejected or only counted. Default: `Limit`, which rejects them.
-                            
+
                             One of Limit, Shadow.
                             - Limit: Requests above the rate are refused.
                             - Shadow: Requests above the rate are only counted.
@@ -7902,7 +7902,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the SNI.
-                                  
+
                                   One of Exact.
                                 type: string
                               value:
@@ -7916,7 +7916,7 @@ spec:
                               type:
                                 description: |-
                                   How `value` is compared with the caller's SPIFFE ID.
-                                  
+
                                   One of Exact, Prefix.
                                   - Prefix: The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
                                 type: string
@@ -7936,13 +7936,13 @@ spec:
               targetRef:
                 description: |-
                   The proxies that the policy applies to.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
@@ -8031,7 +8031,7 @@ spec:
               step:
                 description: |-
                   The current step of the rotation.
-                  
+
                   One of Trust, Issue, Retire, Done, Aborted.
                   - Trust: Each zone makes a new CA, and adds its root to its MeshTrust.
                   - Issue: The zones in `issuing` replace their CA by the new one.
@@ -8141,7 +8141,7 @@ spec:
                   from:
                     description: |-
                       The source of the client's address. Default: `Connection`.
-                      
+
                       One of Connection, ProxyProtocol, XForwardedFor.
                     type: string
                   trustedHops:
@@ -8158,7 +8158,7 @@ spec:
                   paths:
                     description: |-
                       Whether the listener normalizes `%2F` and `//` in request paths. Default: `Normalized` if a route matches or rewrites paths.
-                      
+
                       One of Normalized, Unchanged.
                       - Normalized: The gateway replaces `//` in a path with `/`. If a path contains `%2F`, the gateway redirects the client to the same path with `/` instead.
                       - Unchanged: The backend gets `//` and `%2F` as the client sent them. Exception: if a MeshJWT, a permission or external authorization restricts access by path, the gateway rejects paths with `%2F`.
@@ -8191,7 +8191,7 @@ spec:
                     protocol:
                       description: |-
                         The protocol that clients use.
-                        
+
                         One of HTTP, HTTPS, TLS.
                         - TLS: Routes connections by SNI. With certificates the gateway terminates TLS; without them it passes TLS through.
                       type: string
@@ -8243,7 +8243,7 @@ spec:
                               type:
                                 description: |-
                                   Where the value comes from. Set the corresponding field too.
-                                  
+
                                   One of File, Secret, EnvVar, InsecureInline.
                                 type: string
                             type: object
@@ -8257,13 +8257,13 @@ spec:
               targetRef:
                 description: |-
                   Selects the gateway's proxies, which must belong to one workload. Their Dataplanes have the field `networking.gateway`.
-                  
+
                   The target of a policy or of one of its items. The kind `Dataplane` without labels selects all proxies. A service needs labels.
                 properties:
                   kind:
                     description: |-
                       The kind of resource to select. `Mesh` selects everything. A policy's own `targetRef` selects proxies, by `Dataplane`. One in `to` selects destinations, by a kind of service or route. Each policy allows only some kinds, and names them when it refuses one.
-                      
+
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService, MeshHTTPRoute, MeshGateway, GatewayBackend.
                       - GatewayBackend: One of a MeshGateway's `backends`.
                     type: string
