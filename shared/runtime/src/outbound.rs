@@ -57,7 +57,7 @@ pub fn headers(configured: &BTreeMap<String, RedactedValue<String>>) -> Result<H
         let parsed = name
             .parse::<HeaderName>()
             .ok()
-            .zip(HeaderValue::from_str(value.expose().trim()).ok());
+            .zip(HeaderValue::from_bytes(value.expose().trim().as_bytes()).ok());
         parsed.ok_or_else(|| format!("the name or the value of {name:?} has characters that no HTTP header may have"))
     };
     configured.iter().map(header).collect()
@@ -292,6 +292,13 @@ mod tests {
             proxy: proxy.to_owned(),
             exceptions: exceptions.to_owned(),
         }
+    }
+
+    #[test]
+    fn header_value_may_have_any_letter_but_no_line_break() {
+        let of = |value: &str| headers(&serde_json::from_value(serde_json::json!({"x-team": value})).unwrap());
+        assert_eq!(of("Zürich").unwrap()["x-team"].as_bytes(), "Zürich".as_bytes());
+        assert!(of("a\nb").is_err());
     }
 
     #[test]

@@ -465,7 +465,7 @@ async fn idempotency_key_makes_a_retry_safe() {
         let mut request = Request::put(PATH)
             .header(header::AUTHORIZATION, format!("Bearer {}", server.admin))
             .header(header::CONTENT_TYPE, "application/json")
-            .header("Idempotency-Key", key);
+            .header("Idempotency-Key", key.as_bytes());
         if !id.is_empty() {
             request = request.header("ursa-request-id", id);
         }

@@ -116,7 +116,7 @@ fn refused(code: HeaderValue, message: &str) -> Response {
     let headers = answer.headers_mut();
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert("grpc-status", code);
-    if let Ok(message) = HeaderValue::from_str(message) {
+    if let Ok(message) = HeaderValue::from_bytes(message.as_bytes()) {
         headers.insert("grpc-message", message);
     }
     answer
