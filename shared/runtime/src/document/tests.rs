@@ -134,7 +134,7 @@ fn yaml_syntax_errors_come_with_advice() {
         ("a: [1,\n b: {", "a bracket is not closed"),
         ("a: [1, 2\nb: 3\n", "at line "),
         ("a: 1]\nb: ]\n", "a bracket is closed that was not opened"),
-        ("a: 'x\nb: 1\n", "a quote that was opened before this is not closed at line 2"),
+        ("a: 'x\nb: 1\n", "a quote is not closed at line 1 column 4"),
         ("a: \"x\" y\n", "there is text after the closing quote"),
         ("a: \"C:\\dir\"\n", "double the backslash"),
         ("a: @x\n", "must be in quotes at line 1"),

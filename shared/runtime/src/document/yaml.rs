@@ -191,10 +191,7 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         | K::UnclosedFlowCollection { .. } => "a bracket is not closed, or a comma is missing in it",
         K::MisplacedFlowCollectionEnd | K::MismatchedFlowCollectionEnd { .. } => BRACKET,
         K::UnexpectedEof | K::UnexpectedEofBlockMapping | K::UnexpectedEofBlockSequence => CUT,
-        // A quoted string may continue on the next line if that line is indented. If it is not, the closing quote is missing.
-        K::UnclosedQuotedScalar | K::DocumentIndicatorInQuotedScalar | K::InvalidQuotedScalarIndent => {
-            "a quote that was opened before this is not closed"
-        }
+        K::UnclosedQuotedScalar | K::DocumentIndicatorInQuotedScalar | K::InvalidQuotedScalarIndent => "a quote is not closed",
         K::InvalidTrailingSingleQuotedScalar | K::InvalidTrailingDoubleQuotedScalar => "there is text after the closing quote",
         K::UnknownQuotedScalarEscape
         | K::InvalidQuotedScalarHexEscape
