@@ -116,11 +116,11 @@ fn key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
     let (client, server) = (client_config(tls.ca_pem().as_bytes(), &[]).unwrap(), tls.server_config(&[]));
     let chosen = |client: &Arc<ClientConfig>, server: &Arc<ServerConfig>| handshake(client.clone(), server.clone(), "localhost").unwrap();
     assert_eq!(chosen(&client, &server), NamedGroup::X25519MLKEM768);
-    // The groups of a peer, and the result if that peer is the client or the server. The first row is Ursa 0.4.
-    for (kx_groups, as_client, as_server) in [
-        (vec![X25519, SECP256R1, X25519MLKEM768], X25519, X25519MLKEM768),
-        (vec![X25519], X25519, X25519),
-        (vec![SECP256R1], SECP256R1, SECP256R1),
+    // The groups of a peer, and the result, whether that peer is the client or the server. The first row is Ursa 0.4.
+    for (kx_groups, expected) in [
+        (vec![X25519, SECP256R1, X25519MLKEM768], X25519MLKEM768),
+        (vec![X25519], X25519),
+        (vec![SECP256R1], SECP256R1),
     ] {
         let provider = Arc::new(CryptoProvider {
             kx_groups,
@@ -137,8 +137,8 @@ fn key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
             .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(tls.current.clone());
-        assert_eq!(chosen(&Arc::new(other_client), &server), as_client.name());
-        assert_eq!(chosen(&client, &Arc::new(other_server)), as_server.name());
+        assert_eq!(chosen(&Arc::new(other_client), &server), expected.name());
+        assert_eq!(chosen(&client, &Arc::new(other_server)), expected.name());
     }
 }
 
