@@ -1,5 +1,5 @@
 //! Configuration of openraft, derived from [`RaftTimings`], with the reason for each value that is not its default. The options are documented
-//! in `openraft::Config`. Measured values are from the pinned version.
+//! in `openraft::Config`. Measured values are from openraft 0.10.0-alpha.37.
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
