@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap, with_ads};
 use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
+use ursa_runtime::hot_restart::{self, HotRestartOutcome};
 use ursa_runtime::{TaskExitPolicy, TaskGroup, serve};
 use ursa_test_kit::{network, wait};
 
@@ -87,10 +88,39 @@ impl Site {
         testing::script(self.dir.path(), "fake-envoy", version)
     }
 
+    /// Starts a sidecar that takes hot restarts and stores no configuration.
+    async fn run_restartable(&self, envoy: &Path, more: &[String]) -> (FakeControlPlane, RunningProgram) {
+        let listen = network::next_address();
+        let mut reply = CannedReply::bootstrap(&static_bootstrap(&self.socket(), listen, listen));
+        reply.body = reply.body.replacen('{', r#"{"knowsHotRestarts": true, "#, 1);
+        let cp = self.control_plane(reply).await;
+        let flags = ["--hot-restart=1h", "--store-config=false"].map(str::to_owned);
+        let program = self.run_with(&cp, envoy, &[&flags, more].concat());
+        (cp, program)
+    }
+
+    async fn hot_restart(&self) -> Successor {
+        let folder = self.dir.path().join("w");
+        wait::until("hot restarts are offered", async || hot_restart::is_offered(&folder)).await;
+        match tokio::task::spawn_blocking(move || hot_restart::request(&folder)).await.unwrap() {
+            HotRestartOutcome::Done(pid) => Successor(Pid::from_raw(pid.cast_signed())),
+            outcome => panic!("{outcome:?}"),
+        }
+    }
+
     async fn is_ready(&self) -> bool {
         get(self.ready, "/ready")
             .await
             .is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
+    }
+}
+
+/// The process that has taken over in a hot restart. Dropping it ends the process.
+struct Successor(Pid);
+
+impl Drop for Successor {
+    fn drop(&mut self) {
+        let _gone = kill(self.0, Signal::SIGTERM);
     }
 }
 
@@ -221,6 +251,27 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
         resolve(dns, backend).await == Some([241, 0, 0, 2])
     })
     .await;
+}
+
+#[tokio::test]
+async fn hot_restart_keeps_names_and_readiness_while_the_zone_sends_no_table() {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
+        return;
+    };
+    let (site, dns, backend) = (Site::new().await, network::next_port(), "backend.svc.mesh.local");
+    let more = ["--transparent-proxy".to_owned(), format!("--dns-proxy-port={dns}")];
+    let (cp, mut first) = site.run_restartable(&envoy, &more).await;
+    cp.give_names("1", &[(backend, "241.0.0.1")]);
+    wait::until("ready", async || site.is_ready().await).await;
+    cp.answer_names_with(CannedReply::new(503, "busy"));
+
+    let _second = site.hot_restart().await;
+    assert!(first.ended().await.success());
+    assert_eq!(resolve(dns, backend).await, Some([241, 0, 0, 1]));
+    assert!(site.is_ready().await);
+    assert!(!Path::new(&site.path("w/names.json")).exists());
+    cp.give_names("2", &[(backend, "241.0.0.2")]);
+    wait::until("the change", async || resolve(dns, backend).await == Some([241, 0, 0, 2])).await;
 }
 
 #[tokio::test]

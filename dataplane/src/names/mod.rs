@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! control plane ── POST /names ──▶ table ──▶ resolver at 127.0.0.1 and ::1 ◀── queries that were redirected here
-//! stored configuration ──────────────▲              └──▶ nameservers of resolv.conf: all other names
+//! old sidecar, stored configuration ──▲             └──▶ nameservers of resolv.conf: all other names
 //! ```
 //! The table of names is replaced as a whole, and the next query uses the new table. It stays in use while the control plane is
 //! unreachable. If destinations are loaded on demand, the table has only the names that the workload calls, and the resolver asks the
@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_proxy::control_plane::DnsTable;
-use ursa_proxy::hot_restart;
+use ursa_proxy::hot_restart::{self, DnsTableHandover};
 use ursa_proxy::program::{CompanionContext, Error};
 use ursa_proxy::readiness::SupervisorPhase;
 use ursa_runtime::lease::Deadline;
@@ -64,8 +64,11 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
         info!(addresses = ?sockets.addresses, "DNS proxy for mesh names is listening");
         let metrics = Metrics::default();
         metrics.register(&mut context.registry.lock());
-        let publisher = Publisher::new(metrics.clone());
-        if let Some(names) = context.names.stored_names() {
+        let publisher = Publisher::new(metrics.clone(), context.dns_table.clone());
+        let inherited = context.dns_table.inherit();
+        // With the table of the old sidecar, the proxy stays ready throughout a hot restart.
+        let not_ready = inherited.is_none().then(|| context.not_ready("the names of the mesh"));
+        if let Some(names) = inherited.or_else(|| context.names.stored_names()) {
             publisher.publish(&names);
         }
         let resolver = Arc::new(Resolver {
@@ -88,7 +91,7 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
                 context.sockets.in_turn(cancel.clone(), resolver.tcp(listener, cancel))
             });
         }
-        let (tasks, not_ready) = (context.tasks.clone(), context.not_ready("the names of the mesh"));
+        let tasks = context.tasks.clone();
         tasks.spawn("names", TaskExitPolicy::Ignore, |cancel| {
             follow(publisher, context, not_ready, cancel)
         });
@@ -98,9 +101,9 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
 
 /// Waits until Envoy has started, then subscribes to the mesh's DNS names. It waits because the control plane knows a proxy only after the
 /// proxy's Envoy has connected.
-async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
+async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: Option<[ReadinessGuard; 2]>, cancel: CancellationToken) {
     // These guards keep the proxy unready. They are dropped when the first table arrives, or when no table is expected any more.
-    let waiting = Mutex::new(Some(not_ready));
+    let waiting = Mutex::new(not_ready);
     let started = tokio::select! {
         biased;
         () = cancel.cancelled() => return,
@@ -148,17 +151,19 @@ async fn envoy_is_ready(phases: &watch::Receiver<SupervisorPhase>, cancel: &Canc
     }
 }
 
-/// Publishes each new table to the resolver.
+/// Publishes each new table to the resolver, and keeps it for a hot restart.
 struct Publisher {
     table: watch::Sender<Option<Arc<Table>>>,
     metrics: Metrics,
+    handover: DnsTableHandover,
 }
 
 impl Publisher {
-    fn new(metrics: Metrics) -> Self {
+    fn new(metrics: Metrics, handover: DnsTableHandover) -> Self {
         Self {
             table: watch::Sender::new(None),
             metrics,
+            handover,
         }
     }
 
@@ -166,6 +171,7 @@ impl Publisher {
         let table = Table::new(names);
         self.metrics.names.set(i64::try_from(table.len()).unwrap_or(i64::MAX));
         self.table.send_replace(Some(Arc::new(table)));
+        self.handover.keep(names);
     }
 }
 

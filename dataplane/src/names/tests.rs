@@ -75,7 +75,7 @@ impl Site {
         std::fs::write(&path, text).unwrap();
         let mut sockets = Sockets::bind(network::next_port(), false, &Default::default()).unwrap();
         let address = sockets.addresses[0];
-        let publisher = Publisher::new(Metrics::default());
+        let publisher = Publisher::new(Metrics::default(), DnsTableHandover::default());
         let port = if port == 0 { address.port() } else { port };
         let resolver = Arc::new(Resolver {
             outside: ursa_proxy::call_log::OutsideHosts::default(),

@@ -31,10 +31,12 @@ use crate::config::DrainConfig;
 use crate::drain::{DrainDecision, DrainWatch};
 use crate::envoy::{self, HotRestartEpoch, leftover};
 
+mod dns_table;
 mod handover;
 mod shared_memory;
 mod sockets;
 
+pub use dns_table::DnsTableHandover;
 use handover::Generation;
 pub use handover::{TAKE_OVER_COMMAND, TakeOverArgs};
 pub use sockets::InheritableSockets;
@@ -76,6 +78,7 @@ pub struct HotRestart {
     /// Maximum time for which this process keeps its connections after a hot restart.
     keep: Duration,
     sockets: InheritableSockets,
+    dns_table: DnsTableHandover,
     /// The channel to the process that this one replaces, and the protocol of its Envoy, until that process has the outcome.
     replaced: Mutex<Option<(Channel, String)>>,
     /// The channels to the older processes, oldest first. A process ends after the drain time when its channel closes.
@@ -90,7 +93,7 @@ pub struct HotRestart {
 
 impl HotRestart {
     /// Prepares hot restarts. A successor gets an `instance` id from which the zone sees that it replaces another process.
-    pub(crate) fn new(keep: Duration, instance: &mut String) -> io::Result<Option<Self>> {
+    pub(crate) fn new(keep: Duration, instance: &mut String, work_dir: &Path, mesh: &str, proxy: &str) -> io::Result<Option<Self>> {
         let (generation, mut descriptors, replaced) = match handover::inherit()? {
             Some(got) => {
                 let Generation { first_instance, epoch, .. } = &got.generation;
@@ -126,6 +129,7 @@ impl HotRestart {
             program: std::env::current_exe()?,
             keep,
             sockets,
+            dns_table: DnsTableHandover::new(work_dir, mesh, proxy, replaced.is_some()),
             is_newest: replaced.is_none().into(),
             replaced: replaced.into(),
             predecessors: predecessors.into(),
@@ -136,6 +140,10 @@ impl HotRestart {
 
     pub(crate) fn sockets(&self) -> InheritableSockets {
         self.sockets.clone()
+    }
+
+    pub(crate) fn dns_table(&self) -> DnsTableHandover {
+        self.dns_table.clone()
     }
 
     /// Returns the token that is cancelled when a successor has taken over.
@@ -178,8 +186,8 @@ impl HotRestart {
         self.predecessors.lock().push(channel);
     }
 
-    /// Waits until the Envoy of a successor is ready, and then takes over.
-    pub(crate) async fn take_over(&self, admin: &EnvoyAdminClient) -> Result<(), Error> {
+    /// Waits until the Envoy of a successor is ready. Returns at once in any other process.
+    pub(crate) async fn wait_for_envoy(&self, admin: &EnvoyAdminClient) -> Result<(), Error> {
         let Some(channel) = self.replaced.lock().as_ref().map(|(channel, _)| channel.try_clone()) else {
             return Ok(());
         };
@@ -188,14 +196,20 @@ impl HotRestart {
         let ready = async { while ticker.tick().await && !admin.ready().await.is_ok_and(|state| state.live) {} };
         tokio::select! {
             biased;
-            () = ready => {}
-            _ = channel.read_u8() => return Err(Error::Abandoned),
+            () = ready => Ok(()),
+            _ = channel.read_u8() => Err(Error::Abandoned),
+        }
+    }
+
+    /// Lets a successor serve its sockets, and retires the process that it replaces. Does nothing in any other process.
+    pub(crate) fn take_over(&self) {
+        if !self.is_successor() {
+            return;
         }
         self.is_newest.store(true, Ordering::Release);
         self.sockets.begin();
         self.report(&HotRestartOutcome::Done(std::process::id()));
         info!(restarts = self.generation.epoch, "this sidecar has taken over by a hot restart");
-        Ok(())
     }
 
     /// Serves requests for hot restarts until one succeeds. Returns the channel to the successor.
@@ -232,6 +246,10 @@ impl HotRestart {
         }
         if !admin.ready().await.is_ok_and(|state| state.live) {
             return (HotRestartOutcome::Impossible("its Envoy is not ready".to_owned()), None);
+        }
+        if let Err(error) = self.dns_table.write() {
+            let why = format!("cannot write the DNS names to {}: {error}", work_dir.display());
+            return (HotRestartOutcome::Failed(why), None);
         }
         let (protocol, epoch) = (self.envoy_protocol.lock().clone(), self.generation.epoch + 1);
         let started = async {

@@ -33,7 +33,7 @@ use crate::control_plane::{self, AdminRelay, ControlPlaneClient, DnsTableWatcher
 use crate::envoy::leftover::TEMPORARY;
 use crate::envoy::log_limits::LogLimits;
 use crate::envoy::{self, KillSwitch, LogFile};
-use crate::hot_restart::{HotRestart, InheritableSockets};
+use crate::hot_restart::{DnsTableHandover, HotRestart, InheritableSockets};
 use crate::mesh_metric;
 use crate::metrics::SupervisorMetrics;
 use crate::pre_stop;
@@ -47,8 +47,6 @@ use crate::token::DataplaneToken;
 const STAGES: usize = 1;
 /// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
-/// The file in the working folder in which releases before 0.7 kept the DNS names.
-const OLD_NAMES_FILE: &str = "names.json";
 /// Grace period for shutting down the probe and diagnostics listeners. It is short, because their requests finish quickly.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
@@ -116,6 +114,8 @@ pub struct CompanionContext {
     pub phases: watch::Receiver<SupervisorPhase>,
     /// Opens the listening sockets, so that they survive a hot restart.
     pub sockets: InheritableSockets,
+    /// Passes the DNS table through a hot restart.
+    pub dns_table: DnsTableHandover,
     /// Takes the DNS answers that give names to the addresses outside of the mesh.
     pub outside: OutsideHosts,
     readiness: [Readiness; 2],
@@ -184,10 +184,10 @@ pub fn run(
             max_duration: config.control_plane.retry_max_duration,
         };
         let client = ControlPlaneClient::new(control_planes, &trusted_ca, retry, metrics.bootstrap_retries.clone())?;
-        if host.hot_restart.is_some() && config.work_dir.is_none() {
-            return Err(Error::HotRestart(std::io::Error::other("--hot-restart needs --work-dir")));
-        }
-        let hot_restart = host.hot_restart.map(|keep| HotRestart::new(keep, &mut spec.instance));
+        let hot_restart = host.hot_restart.map(|keep| match &config.work_dir {
+            Some(work_dir) => HotRestart::new(keep, &mut spec.instance, work_dir, &spec.mesh, &spec.name),
+            None => Err(std::io::Error::other("--hot-restart needs --work-dir")),
+        });
         let hot_restart = hot_restart.transpose().map_err(Error::HotRestart)?.flatten().map(Arc::new);
         let sockets = hot_restart.as_ref().map(|hot| hot.sockets()).unwrap_or_default();
         let retired = hot_restart.as_ref().map(|hot| hot.retired()).unwrap_or_default();
@@ -240,6 +240,7 @@ pub fn run(
             work_dir: folder.path.clone(),
             phases,
             sockets,
+            dns_table: hot_restart.as_ref().map(|hot| hot.dns_table()).unwrap_or_default(),
             outside: OutsideHosts::default(),
             readiness: [readiness.clone(), beside],
         };
@@ -310,7 +311,6 @@ pub fn run(
 
 /// Opens the stored configuration. `identity` has the settings for which it must have been made.
 fn open_store(config: &ProxyConfig, identity: String, work_dir: &Path, metrics: &SupervisorMetrics) -> ConfigStore {
-    let _absent = std::fs::remove_file(work_dir.join(OLD_NAMES_FILE));
     let open = |folder: PathBuf| ConfigStore::open(&folder, config.store_config, identity, metrics);
     let store = config.state_folder().map(open).unwrap_or_default();
     if ads_relay::bootstrap::was_bypassed(work_dir) {

@@ -26,7 +26,7 @@ use crate::control_plane::{self, BootstrapRequest, FetchedBootstrap, WithdrawOut
 use crate::drain::{DrainDecision, DrainWatch};
 use crate::envoy::refusal::RejectionLogTail;
 use crate::envoy::{self, EnvoyCommandLine, EnvoyExit, EnvoyLogTarget, EnvoyProcess, KillSwitch, LogFile, LogRelay, leftover};
-use crate::hot_restart::{self, HotRestart};
+use crate::hot_restart::{self, DnsTableHandover, HotRestart};
 use crate::metrics::SupervisorMetrics;
 use crate::readiness::SupervisorPhase;
 use crate::token::DataplaneToken;
@@ -209,13 +209,16 @@ impl EnvoySupervisor {
     /// Publishes that Envoy runs, and waits until another process has taken over. Returns the channel to that process.
     async fn serve_until_replaced(&self, admin: &EnvoyAdminClient) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
         if let Some(hot) = &self.hot_restart {
-            hot.take_over(admin).await?;
+            hot.wait_for_envoy(admin).await?;
         }
+        // This comes before the takeover, so that a successor is ready at its first probe.
         self.phase.send_replace(SupervisorPhase::Running(admin.clone()));
-        match &self.hot_restart {
-            Some(hot) => Ok((hot, hot.serve(admin, &self.work_dir, &self.tasks).await?)),
-            None => std::future::pending().await,
-        }
+        DnsTableHandover::remove_file(&self.work_dir);
+        let Some(hot) = &self.hot_restart else {
+            return std::future::pending().await;
+        };
+        hot.take_over();
+        Ok((hot, hot.serve(admin, &self.work_dir, &self.tasks).await?))
     }
 
     /// Does everything that must happen before Envoy starts.
