@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testing::{CannedReply, FakeApp, FakeControlPlane, RunningProgram, TOKEN, get, static_bootstrap, with_ads};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ursa_proxy::admin::{AdminAddress, EnvoyAdminClient};
 use ursa_runtime::hot_restart::{self, HotRestartOutcome};
 use ursa_runtime::{TaskExitPolicy, TaskGroup, serve};
@@ -272,6 +273,34 @@ async fn hot_restart_keeps_names_and_readiness_while_the_zone_sends_no_table() {
     assert!(!Path::new(&site.path("w/names.json")).exists());
     cp.give_names("2", &[(backend, "241.0.0.2")]);
     wait::until("the change", async || resolve(dns, backend).await == Some([241, 0, 0, 2])).await;
+}
+
+#[tokio::test]
+async fn scrape_after_a_hot_restart_waits_for_the_settings() {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
+        return;
+    };
+    let site = Site::new().await;
+    let (cp, _first) = site.run_restartable(&envoy, &[]).await;
+    let settings = json!({"version": "1", "observability": {"metrics": {"extraLabels": {"team": "shop"}}}});
+    cp.answer_metric_settings_with(CannedReply::new(200, settings.to_string()));
+    let scrape = async || {
+        let mut socket = tokio::net::UnixStream::connect(site.path("w/kuma-mh-web-1-default.sock")).await?;
+        socket.write_all(b"GET /meshmetric HTTP/1.0\r\n\r\n").await?;
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.map(|_| response)
+    };
+    let has_label = |response: &String| response.contains(r#"team="shop""#);
+    wait::until("the settings", async || {
+        site.is_ready().await && scrape().await.is_ok_and(|text| has_label(&text))
+    })
+    .await;
+
+    cp.answer_metric_settings_with(CannedReply::new(503, "busy"));
+    let _second = site.hot_restart().await;
+    cp.answer_metric_settings_with(CannedReply::new(200, settings.to_string()));
+    let response = scrape().await.unwrap();
+    assert!(has_label(&response), "{response}");
 }
 
 #[tokio::test]

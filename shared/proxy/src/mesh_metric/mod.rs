@@ -9,9 +9,11 @@
 //! It runs in every proxy, and is idle without a policy. Source: Kuma, `app/kuma-dp/pkg/dataplane/{meshmetrics,metrics}`.
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::{info, warn};
+use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, SharedMetricsRegistry, TaskExitPolicy, TaskGroup};
 
 use crate::control_plane::{DnsTableWatcher, METRICS};
@@ -29,6 +31,10 @@ mod settings;
 use collect::MetricsCollector;
 use push::PushCounters;
 use settings::{MeshMetricSettings, ScrapeSettings};
+
+/// Maximum time for which scrapes wait for the first settings. Without settings, a scrape lacks the applications, the labels and the
+/// profile. Prometheus waits 10 s by default.
+const FIRST_SETTINGS: Duration = Duration::from_secs(3);
 
 /// The parts of the process that [`start`] needs.
 pub struct MetricsContext {
@@ -73,9 +79,12 @@ pub fn start(site: MetricsContext) {
     let (socket, service) = (serve::socket(&folder, mesh, name), name.to_owned());
     match sockets.unix(&socket) {
         Ok(listener) => {
-            let (collector, owner) = (collector.clone(), tasks.clone());
+            let (collector, owner, mut settings) = (collector.clone(), tasks.clone(), newest.subscribe());
             tasks.spawn("metrics", TaskExitPolicy::Shutdown, |cancel| {
-                sockets.in_turn(cancel.clone(), serve::run(listener, collector, owner, cancel))
+                sockets.in_turn(cancel.clone(), async move {
+                    cancel.run_until_cancelled(within(FIRST_SETTINGS, settings.changed())).await;
+                    serve::run(listener, collector, owner, cancel).await;
+                })
             });
         }
         // The proxy keeps running without metrics.

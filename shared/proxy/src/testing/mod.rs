@@ -66,10 +66,19 @@ struct Script {
     is_silent: bool,
 }
 
-/// The requests to `/names`, and the answer to them.
-struct NamesRoute {
+/// The requests to one long-polling route, and the answer to them.
+struct LongPollRoute {
     reply: watch::Sender<CannedReply>,
     requests: Mutex<Vec<Value>>,
+}
+
+impl Default for LongPollRoute {
+    fn default() -> Self {
+        Self {
+            reply: watch::Sender::new(CannedReply::new(404, "")),
+            requests: Mutex::default(),
+        }
+    }
 }
 
 /// A control plane that knows `POST /bootstrap`. Ends with the [`TaskGroup`] it was started in.
@@ -82,7 +91,8 @@ pub struct FakeControlPlane {
     /// File with the CA's PEM.
     pub ca_file: PathBuf,
     script: Arc<Mutex<Script>>,
-    names: Arc<NamesRoute>,
+    names: Arc<LongPollRoute>,
+    metrics: Arc<LongPollRoute>,
 }
 
 impl FakeControlPlane {
@@ -104,11 +114,10 @@ impl FakeControlPlane {
             .route("/drain", post(drain))
             .route("/token", post(async || json!({"token": TOKEN}).to_string()))
             .with_state(script.clone());
-        let names = Arc::new(NamesRoute {
-            reply: watch::Sender::new(CannedReply::new(404, "")),
-            requests: Mutex::default(),
-        });
-        let app = app.merge(Router::new().route("/names", post(answer_names)).with_state(names.clone()));
+        let (names, metrics) = (Arc::<LongPollRoute>::default(), Arc::<LongPollRoute>::default());
+        let app = app
+            .route("/names", post(answer_long_poll).with_state(names.clone()))
+            .route("/meshmetric", post(answer_long_poll).with_state(metrics.clone()));
         // Use a very short drain timeout, so that shutdown closes open connections abruptly, as a crash would.
         let limits = serve::ListenerLimits {
             drain_timeout: Duration::from_millis(50),
@@ -125,6 +134,7 @@ impl FakeControlPlane {
             ca_file: dir.join("ca.crt"),
             script,
             names,
+            metrics,
         }
     }
 
@@ -146,6 +156,11 @@ impl FakeControlPlane {
         self.names.reply.send_replace(reply);
     }
 
+    /// Sets the response to `POST /meshmetric`, as [`Self::answer_names_with`] does for names.
+    pub fn answer_metric_settings_with(&self, reply: CannedReply) {
+        self.metrics.reply.send_replace(reply);
+    }
+
     /// Bodies of the requests for names so far.
     pub fn requests_for_names(&self) -> Vec<Value> {
         self.names.requests.lock().clone()
@@ -165,11 +180,11 @@ async fn drain(State(script): State<Arc<Mutex<Script>>>) -> StatusCode {
     StatusCode::NOT_FOUND
 }
 
-async fn answer_names(State(names): State<Arc<NamesRoute>>, body: String) -> (StatusCode, String) {
+async fn answer_long_poll(State(route): State<Arc<LongPollRoute>>, body: String) -> (StatusCode, String) {
     let asked: Value = serde_json::from_str(&body).unwrap_or_default();
-    names.requests.lock().push(asked.clone());
+    route.requests.lock().push(asked.clone());
     let version = |reply: &CannedReply| serde_json::from_str::<Value>(&reply.body).unwrap_or_default()["version"].clone();
-    let mut replies = names.reply.subscribe();
+    let mut replies = route.reply.subscribe();
     let news = replies
         .wait_for(|reply| reply.status != 200 || version(reply) != asked["version"])
         .await;
