@@ -62,6 +62,30 @@ judge_calls() {
   wait "$calling"
   check "$1" "^[0-9]+ calls.exit 0" awk '$0 != "ok" { print; failed = 1 } END { print NR " calls"; exit failed }' "$out/calls"
 }
+# start_lookups: the client resolves a name every millisecond, because the calls seldom meet a gap of milliseconds.
+start_lookups() {
+  on "$client" touch /root/resolving
+  on "$client" python3 - >"$out/lookups" 2>&1 <<'PYTHON' &
+import os, socket, time
+
+count = 0
+while os.path.exists("/root/resolving"):
+    try:
+        socket.gethostbyname("db.svc.mesh.local")
+    except OSError as error:
+        print(time.strftime("%T"), error)
+    count += 1
+    time.sleep(0.001)
+print(count, "lookups")
+PYTHON
+  resolving=$!
+}
+# judge_lookups WHAT
+judge_lookups() {
+  on "$client" rm /root/resolving
+  wait "$resolving"
+  check "$1" "^[0-9]{3,} lookups.exit 0" cat "$out/lookups"
+}
 session_is_open() {
   local lines
   lines=$(wc -l <"$out/session")
@@ -133,6 +157,7 @@ judge_calls "no call has failed while the control planes changed"
 
 yes 'select pg_backend_pid(), pg_sleep(0.2);' | sql >"$out/session" 2>&1 &
 start_calls
+start_lookups
 for name in "${services[@]}"; do
   check "$name is upgraded" "its connections stay open.*Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz
   check "stores its configuration on the disk" "exit 0" comes has_stored "$name"
@@ -140,6 +165,7 @@ for name in "${services[@]}"; do
   # Release 0.6 would not keep the file up to date.
   [ "$(release "$old")" != 0.6 ] || check "which deletes the file" "exit 2" has_stored "$name"
 done
+judge_lookups "no DNS query has failed in the upgrades and rollbacks"
 check "the last release stages the new one" "Version 1.1.0 is staged.*exit 0" stage 1.1.0
 check "a rollout upgrades its sidecars" "passed its last wave.*1.1.0 1.1.0 1.1.0 exit 0" eval 'roll_out --follow && versions'
 check "they store their configuration again" "exit 0" comes has_stored "$other"
