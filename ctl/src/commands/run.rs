@@ -115,7 +115,12 @@ impl RunWorkloadArgs {
         let claims = json!({"mesh": "default", "workload": name, "validFor": "720h"});
         let token = client.call(Method::POST, "/tokens/dataplane", Some(&claims));
         let token = token
-            .map_err(|error| error.about("the demo gives no token; check that it still runs"))?
+            .map_err(|error| {
+                error.about(format!(
+                    "the demo's zone {} gives no token; check that its control plane runs",
+                    self.zone
+                ))
+            })?
             .text;
 
         let [a, b, c, _] = zone.ip.octets();
