@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    /// These commands lead a person through steps, run a program, or print one word. None has a result that could be data.
+    /// These commands lead a person through steps, run a program, write a file or change the saved contexts.
     #[test]
     fn only_commands_without_a_result_lack_the_output_flag() {
         let has_no_result = [
@@ -161,15 +161,21 @@ mod tests {
             "lock",
             "upgrade clusters",
             "vm",
-            "migrate",
-            "move",
+            "migrate export",
+            "migrate withdraw",
+            "migrate announce",
+            "migrate identities",
+            "move export",
+            "move withdraw",
+            "move announce",
+            "move identities",
             "run",
             "gui",
             "login",
-            "context",
-            "auth can-i",
-            "token revoke",
-            "token rotate-key",
+            "context use",
+            "context add",
+            "context remove",
+            "context control-planes",
             "completion",
             "_complete",
             "help",

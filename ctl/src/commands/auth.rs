@@ -39,8 +39,10 @@ pub struct CanIArgs {
     #[arg(value_name = "NAME")]
     name: Option<String>,
     /// Print nothing
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with_all = ["output", "json"])]
     quiet: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -134,7 +136,9 @@ impl CanIArgs {
             }
         }
         let allowed = read_access(client.get(&path)?)?.0.allowed == Some(true);
-        if !self.quiet {
+        if self.output.is_data() {
+            self.output.print(&json!({"allowed": allowed}))?;
+        } else if !self.quiet {
             print(if allowed { "yes\n" } else { "no\n" })?;
         }
         match allowed {

@@ -1,6 +1,6 @@
 //! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 use ursa_api::index::{ApiIndex, WhoAmI};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::{ContextStore, SavedContext};
@@ -41,7 +41,7 @@ pub struct LoginArgs {
 pub enum ContextCommand {
     /// List the contexts; a star marks the current one
     #[command(alias = "ls", alias = "get-contexts")]
-    List(ListContextsArgs),
+    List(ShowContextsArgs),
     /// Switch to another context
     #[command(alias = "switch", alias = "use-context")]
     Use(NamedContextArgs),
@@ -52,7 +52,7 @@ pub enum ContextCommand {
     Remove(NamedContextArgs),
     /// Print the name of the current context
     #[command(alias = "current-context")]
-    Current(ConfigFileArgs),
+    Current(ShowContextsArgs),
     /// The context commands under their kumactl names
     #[command(subcommand, hide = true)]
     ControlPlanes(ControlPlanesCommand),
@@ -62,7 +62,7 @@ pub enum ContextCommand {
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlPlanesCommand {
     /// List the contexts; a star marks the current one
-    List(ListContextsArgs),
+    List(ShowContextsArgs),
     /// Switch to another context
     Switch(NamedContextArgs),
     /// Add a context, as `login` does
@@ -72,14 +72,14 @@ pub enum ControlPlanesCommand {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ConfigFileArgs {
+struct ConfigFileArgs {
     /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     config: Option<std::path::PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct ListContextsArgs {
+pub struct ShowContextsArgs {
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -212,7 +212,7 @@ impl ContextCommand {
     /// Path of the contexts file, if the user gave one.
     pub fn config(&mut self) -> &mut Option<std::path::PathBuf> {
         match self {
-            Self::List(ListContextsArgs { place, .. }) | Self::Current(place) => &mut place.config,
+            Self::List(show) | Self::Current(show) => &mut show.place.config,
             Self::Use(named) | Self::Remove(named) => &mut named.place.config,
             Self::Add(login) => &mut login.access.config,
             Self::ControlPlanes(command) => command.config(),
@@ -221,7 +221,7 @@ impl ContextCommand {
 
     pub fn run(&self) -> Result<()> {
         match self {
-            Self::List(ListContextsArgs { place, output }) => list(&ContextStore::read(place.config.as_deref())?, *output),
+            Self::List(ShowContextsArgs { place, output }) => list(&ContextStore::read(place.config.as_deref())?, *output),
             Self::Use(named) => {
                 ContextStore::read(named.place.config.as_deref())?.use_context(named.name())?;
                 note(&format!("{} is the current context.", named.name()));
@@ -233,7 +233,8 @@ impl ContextCommand {
                 note(&format!("The context {} is removed.", named.name()));
                 Ok(())
             }
-            Self::Current(place) => match ContextStore::read(place.config.as_deref())?.current() {
+            Self::Current(ShowContextsArgs { place, output }) => match ContextStore::read(place.config.as_deref())?.current() {
+                Some(context) if output.is_data() => output.print(&public_fields(context)),
                 Some(context) => print(&format!("{}\n", context.name)),
                 None => Err(Error::new(FailureExitCode::NotFound, "there is no current context")),
             },
@@ -248,14 +249,15 @@ impl ContextCommand {
     }
 }
 
+/// Returns a context as data, without its token.
+fn public_fields(context: &SavedContext) -> Value {
+    json!({"name": context.name, "addresses": context.addresses, "mesh": context.mesh})
+}
+
 fn list(contexts: &ContextStore, output: OutputArgs) -> Result<()> {
     let current = contexts.current().map(|context| context.name.clone());
     if output.is_data() {
-        // Name each field, so that no token is printed.
-        let items = contexts
-            .all()
-            .map(|one| json!({"name": one.name, "addresses": one.addresses, "mesh": one.mesh}));
-        return output.print(&json!({"current": current, "items": Vec::from_iter(items)}));
+        return output.print(&json!({"current": current, "items": Vec::from_iter(contexts.all().map(public_fields))}));
     }
     let mut table = Table::new(["NAME", "CURRENT", "ADDRESS", "MESH", "TOKEN", "FROM"]);
     for context in contexts.all() {

@@ -108,6 +108,45 @@ fn commands_that_write_print_only_data_with_the_output_flag() {
     assert_eq!(data("explain meshtimeout.spec.to -o json")["type"], "array");
 }
 
+/// Runs a command that gets these responses first. Returns its exit code, and its output as JSON.
+#[track_caller]
+fn data(bed: &CtlFixture, line: &str, responses: &[Value]) -> (i32, Value) {
+    bed.api.lock().unwrap().first = responses.iter().map(|body| (StatusCode::OK, body.clone())).collect();
+    let done = bed.run(&Vec::from_iter(line.split(' ')));
+    (
+        done.code,
+        done.out.parse().unwrap_or_else(|_| panic!("{line}: {}{}", done.out, done.err)),
+    )
+}
+
+#[test]
+fn can_i_and_current_context_print_data() {
+    let bed = CtlFixture::new();
+    for (allowed, code) in [(true, 0), (false, 1)] {
+        let answer = json!({"allowed": allowed});
+        assert_eq!(data(&bed, "auth can-i tap -o json", std::slice::from_ref(&answer)), (code, answer));
+    }
+    assert_eq!(bed.run(&["auth", "can-i", "tap", "--quiet", "-o", "json"]).code, 2);
+    let current = json!({"name": "test", "addresses": [bed.address], "mesh": ""});
+    assert_eq!(data(&bed, "context current -o json", &[]), (0, current));
+}
+
+#[test]
+fn revocation_and_key_rotation_print_data() {
+    let bed = CtlFixture::new();
+    let revoked = data(&bed, "token revoke 42 --kind user -o json", &[json!({"done": "revoked"})]);
+    assert_eq!(revoked, (0, json!({"ids": ["42"]})));
+
+    let rotate = "token rotate-key user --revoke-old --yes -o json";
+    let rotated = [json!({"done": "rotated", "token": "new"})];
+    let without_context = format!("{rotate} --address {} --ca-file {}", bed.address, bed.path("ca.crt"));
+    let other_token = bed.file("other", "eyJhbGciOiJIUzI1NiJ9.eyJOYW1lIjoib3RoZXIifQ.c2lnbmF0dXJl");
+    let (code, printed) = data(&bed, &format!("{without_context} --token-file {other_token}"), &rotated);
+    assert_eq!((code, &printed["step"], &printed["token"]), (0, &json!("revokeOld"), &json!("new")));
+    let (code, saved) = data(&bed, rotate, &rotated);
+    assert_eq!((code, &saved["kind"], saved.get("token")), (0, &json!("user"), None));
+}
+
 #[test]
 fn data_names_each_deletion_also_of_a_prune_or_before_a_failure() {
     let labels = json!({"ursa.io/set": "git", "kuma.io/origin": "global"});

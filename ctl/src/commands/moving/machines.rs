@@ -60,6 +60,8 @@ pub struct MoveTokenArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     pub place: MeshArgs,
 }
 
@@ -93,7 +95,7 @@ impl MoveTokenArgs {
         let given = file.labels.iter();
         let tags = BTreeMap::from_iter(given.filter(|(key, _)| *key != labels::STAND_IN).map(|(key, value)| (key, [value])));
         let claims = json!({"mesh": mesh, "name": one.name, "workload": label(&one.value, labels::WORKLOAD), "tags": tags});
-        OutputArgs::default().print_token(&issue(&mut ursa, "dataplane", &claims, self.valid_for)?)
+        self.output.print_token(&issue(&mut ursa, "dataplane", &claims, self.valid_for)?)
     }
 }
 

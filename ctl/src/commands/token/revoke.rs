@@ -17,6 +17,7 @@ use ursa_runtime::text;
 
 use super::{Kind, explain_absence};
 use crate::access::{ConnectionArgs, MeshArgs, read_token};
+use crate::output::OutputArgs;
 use crate::terminal::{confirm, note, print, warn};
 
 #[derive(Args, Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct TokenRevokeArgs {
     /// Revoke even your own token, a token of another key, or an id that is no UUID
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -69,6 +72,8 @@ pub struct RotateKeyArgs {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     pub place: MeshArgs,
 }
@@ -106,14 +111,14 @@ pub(crate) fn zone_tokens(client: &mut BlockingClient, zone: &str, state: TokenS
     Ok(list.items.into_iter().filter(is_meant).map(|token| token.id).collect())
 }
 
-/// Revokes the valid tokens of a zone's control plane. Returns whether it had any.
-pub(crate) fn revoke_zone(client: &mut BlockingClient, zone: &str) -> Result<bool> {
+/// Revokes the valid tokens of a zone's control plane. Returns their ids.
+pub(crate) fn revoke_zone(client: &mut BlockingClient, zone: &str) -> Result<BTreeSet<String>> {
     let ids = zone_tokens(client, zone, TokenState::Valid)?;
     for id in &ids {
         let changed = change(client, "revoke", &json!({"id": id}), Some(TokenKind::Zone))?;
         changed.warnings.iter().for_each(|warning| warn(warning));
     }
-    Ok(!ids.is_empty())
+    Ok(ids)
 }
 
 impl TokenRevokeArgs {
@@ -131,12 +136,13 @@ impl TokenRevokeArgs {
     pub fn run(&self) -> Result<()> {
         let (mut client, _) = self.place.open()?;
         if let Some(zone) = &self.zone {
-            let none = || {
-                Error::failed(format!(
+            let ids = revoke_zone(&mut client, zone)?;
+            if ids.is_empty() {
+                return Err(Error::failed(format!(
                     "nothing was revoked: `ursactl token list zone` shows no valid token of {zone:?}"
-                ))
-            };
-            return revoke_zone(&mut client, zone)?.then_some(()).ok_or_else(none);
+                )));
+            }
+            return self.output.print_result(&json!({"ids": ids}));
         }
         let (mut is_own, force) = (None, self.force);
         let (id, kind, mesh) = match self.token()? {
@@ -168,7 +174,7 @@ impl TokenRevokeArgs {
         let needless = changed.issuer_warning.filter(|_| is_own == Some(true));
         let warnings = changed.warnings.iter().enumerate().filter(|(index, _)| Some(*index) != needless);
         warnings.for_each(|(_, warning)| warn(warning));
-        Ok(())
+        self.output.print_result(&json!({"ids": [revocation.id]}))
     }
 }
 
@@ -210,19 +216,15 @@ impl RotateKeyArgs {
                 format!(" --mesh {mesh}")
             }
         );
-        let changed = change(
-            &mut client,
-            "rotate-key",
-            &json!(KeyRotation {
-                kind,
-                mesh,
-                step,
-                leaked: self.leaked,
-                sharing,
-                force
-            }),
-            Some(kind),
-        )?;
+        let mut rotation = json!(KeyRotation {
+            kind,
+            mesh,
+            step,
+            leaked: self.leaked,
+            sharing,
+            force
+        });
+        let changed = change(&mut client, "rotate-key", &rotation, Some(kind))?;
         changed.warnings.iter().for_each(|warning| warn(warning));
         note(match step {
             KeyRotationStep::Begin if self.leaked => "No token is renewed until you finish the rotation, so issue new ones.",
@@ -236,12 +238,19 @@ impl RotateKeyArgs {
                 "Replace them: `ursactl token list {kind}` shows the key of each. Then run `{finish}`."
             ));
         }
-        let Some(token) = changed.token else { return Ok(()) };
-        if save_token(&self.place.access, &own.token, &token).unwrap_or_default() {
-            note("Your context has a new token.");
-            return Ok(());
+        match changed.token {
+            None => {}
+            Some(token) if save_token(&self.place.access, &own.token, &token).unwrap_or_default() => note("Your context has a new token."),
+            Some(token) => {
+                note("Your token has ended. This is your new one:");
+                if !self.output.is_data() {
+                    return print(&format!("{token}\n"));
+                }
+                rotation["token"] = token.into();
+                // The token exists nowhere else, so a closed output is an error.
+                return self.output.print(&rotation);
+            }
         }
-        note("Your token has ended. This is your new one:");
-        print(&format!("{token}\n"))
+        self.output.print_result(&rotation)
     }
 }
