@@ -146,7 +146,7 @@ async fn route_to_a_missing_backend_gets_a_warning_naming_the_field() {
         (
             "a port that it lacks",
             json!([to("backend", &json!({"port": 8080}))]),
-            format!("{refs}[0].port leads nowhere: MeshService backend has no port 8080, only http, 81; requests get 500 {NOWHERE}"),
+            format!("{refs}[0].port leads nowhere: MeshService backend has no port 8080, only 80, 81; requests get 500 {NOWHERE}"),
         ),
         (
             "a port's name that it lacks",
@@ -156,7 +156,7 @@ async fn route_to_a_missing_backend_gets_a_warning_naming_the_field() {
         (
             "no port of several",
             json!([to("backend", &json!({}))]),
-            format!("{refs}[0] leads nowhere: it names no port, and MeshService backend has http, 81; requests get 500 {NOWHERE}"),
+            format!("{refs}[0] leads nowhere: it names no port, and MeshService backend has 80, 81; requests get 500 {NOWHERE}"),
         ),
         (
             "no weight",

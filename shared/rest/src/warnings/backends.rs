@@ -145,11 +145,11 @@ impl<'a> Services<'a> {
         Some(match backend.section() {
             Some(port) => Unreachable {
                 field: port_field,
-                reason: format!("{service} has no port {port}, only {}", ports(destination)),
+                reason: format!("{service} has no port {port}, only {}", ports(destination, port_field == ".port")),
             },
             None => Unreachable {
                 field: "",
-                reason: format!("it names no port, and {service} has {}", ports(destination)),
+                reason: format!("it names no port, and {service} has {}", ports(destination, true)),
             },
         })
     }
@@ -162,7 +162,9 @@ struct Unreachable {
     reason: String,
 }
 
-fn ports(destination: &ServiceDestination) -> String {
-    let all: Vec<String> = destination.ports().iter().map(MeshServicePort::section).collect();
+/// Lists the ports of a service as the field `port` takes them, or else as `sectionName` does.
+fn ports(destination: &ServiceDestination, by_number: bool) -> String {
+    let name = |port: &MeshServicePort| if by_number { port.port.to_string() } else { port.section() };
+    let all: Vec<String> = destination.ports().iter().map(name).collect();
     if all.is_empty() { "none".to_owned() } else { all.join(", ") }
 }
