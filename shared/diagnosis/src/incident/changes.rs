@@ -284,10 +284,11 @@ impl ResourceHistory<'_> {
         };
         let names = listed(edits.iter().map(Edit::title));
         // Callers that have stopped cannot show a recovery. But no call has failed after the change's effect, so nothing else is to blame.
+        let has_settled = last + AFTERMATH <= self.now.0 || alarm.unknown.is_some();
         let last_bad = alarm
             .last_bad
             .map(|at| at.saturating_mul(1000))
-            .filter(|at| *at <= last + AFTERMATH / 2 && last + AFTERMATH <= self.now.0);
+            .filter(|at| *at <= last + AFTERMATH / 2 && has_settled);
         if let (Some(at), None, None) = (last_bad, alarm.recovering, &alarm.unknown) {
             alarm.unknown = Some(describe_silence(at / 1000, alarm.what, &alarm.counts).replace("no call", "too few calls"));
         }

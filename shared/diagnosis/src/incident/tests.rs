@@ -270,6 +270,13 @@ fn harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() 
     assert!(!of(&evidence).alarms[0].is_acute());
     evidence.now = Timestamp(NOW.0 + 5_000);
     assert_eq!(explained(&evidence), (IncidentCauseKind::Unknown, true));
+    let mut silent = evidence.clone();
+    findings(&mut silent).edges[0].quiet_since = Some(SECONDS + 4);
+    assert_eq!(
+        explained(&silent),
+        (IncidentCauseKind::Change, true),
+        "nobody calls, so waiting shows nothing"
+    );
     findings(&mut evidence).edges[0].troubles[0].recovering = Some(4);
     assert_eq!(explained(&evidence), (IncidentCauseKind::Change, true));
 }
