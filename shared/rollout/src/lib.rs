@@ -23,6 +23,7 @@ pub mod refusals;
 pub mod relays;
 mod sample;
 mod scope;
+pub mod splits;
 pub mod start;
 mod steps;
 mod supervisor;

@@ -17,15 +17,13 @@ use ursa_model::{
     sni::sni,
 };
 use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, select::has_labels};
+use ursa_rollout::splits::{RouteSplit, route_splits};
 use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{FOR_OUTSIDE, UNLOCKED, callee, policy};
 use crate::{
     connected::ServiceProxyIndex,
-    why::{
-        MeshDiagnosisState, member_port,
-        targets::{self, Split},
-    },
+    why::{MeshDiagnosisState, member_port, targets},
 };
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
@@ -70,7 +68,8 @@ impl<'a> Entrances<'a> {
                 headless.entry(namespace).or_default().push(destination);
             }
         }
-        for Split { backends, .. } in targets::splits(state).into_iter().filter(|split| split.is_release) {
+        let splits = route_splits(state.catalog, state.mesh, &state.picture.destinations);
+        for RouteSplit { backends, .. } in splits.into_iter().filter(|split| split.is_release) {
             for backend in &backends {
                 let others = backends.iter().filter(|other| other.kri() != backend.kri());
                 releases.entry(callee(backend.kri())).or_default().extend(others.cloned());

@@ -9,9 +9,10 @@ use ursa_model::{
     sni::sni,
 };
 use ursa_policy::{ParsedResource, ServiceDestination};
+use ursa_rollout::splits::{RouteSplit, route_splits};
 
 use super::{MeshDiagnosisState, Proxy, Selection, complete, guess, listed, split_zone, title, zones};
-use crate::why::targets::{self, Split};
+use crate::why::targets;
 
 /// A function that returns the labels which select the given proxies of a service.
 type Target<'a> = &'a dyn Fn(&ParsedResource<MeshService>, &[&Proxy]) -> Option<Labels>;
@@ -101,7 +102,7 @@ impl<'a> ServiceName<'a> {
                 add([(LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())].into(), None, Some(sni));
             }
         }
-        let splits = targets::splits(state);
+        let splits = route_splits(state.catalog, state.mesh, &state.picture.destinations);
         for service in self.services(state) {
             let proxies = proxies_of(state, service);
             let Some(labels) = target(service, &proxies) else { continue };
@@ -126,15 +127,15 @@ impl<'a> ServiceName<'a> {
                     }));
                 }
             }
-            let is_routed = |split: &Split<'_>, port: &MeshServicePort| {
+            let is_routed = |split: &RouteSplit<'_>, port: &MeshServicePort| {
                 let is_named = |section: &String| *section == port.section() || *section == port.port.to_string();
                 split.parent.kri() == service.kri() && split.section.as_ref().is_none_or(is_named)
             };
             for (split, port) in splits.iter().flat_map(|split| ports.iter().map(move |port| (split, *port))) {
                 let backends = split.backends.iter().filter(|one| title(one.destination.resource()) != *name);
                 for backend in backends.filter(|_| is_routed(split, port)) {
+                    let other = title(backend.destination.resource());
                     let Some(release) = backend.destination.service().filter(|_| split.is_release) else {
-                        let other = title(backend.destination.resource());
                         warnings.insert(format!("a route sends some calls of {name} to {other}: repeat the command for it"));
                         continue;
                     };
@@ -144,6 +145,7 @@ impl<'a> ServiceName<'a> {
                     for section in known.unwrap_or_else(|| sections(&proxies, port)) {
                         if let Some(labels) = target(release, &pods) {
                             add(labels, Some(section), None);
+                            warnings.insert(format!("this also applies to {other}, to which a route sends calls of {name}"));
                         }
                     }
                 }

@@ -1,6 +1,7 @@
 //! Tests the targets of `allow`, `suggest` and `lock` in the namespace `shop` of zone east, where `frontend` calls.
 
 use serde_json::{Value, json};
+use ursa_model::{Kind, kind::common::TargetRef};
 use ursa_traffic::{CallingWorkload, ledger::EdgeTraffic};
 
 use super::*;
@@ -186,6 +187,8 @@ fn permission_covers_a_canary_but_not_the_backend_of_a_path() {
     let found = decide(&mesh, "allow frontend pay:80").unwrap();
     assert_eq!(targets(&found.items), [canary.clone(), pay, primary.clone()]);
     assert!(found.warnings.iter().any(|warning| warning.contains("to admin.shop")), "{found:?}");
+    let also = "this also applies to canary.shop, to which a route sends calls of pay.shop";
+    assert!(found.warnings.contains(also), "{found:?}");
     assert_eq!(suggested(&suggest(&mesh, &[flow("primary", "http")])), [canary, primary]);
 }
 
