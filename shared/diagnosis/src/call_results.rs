@@ -34,7 +34,8 @@ pub fn counted(ends: &CallProxyPair, windows: &[TrafficWindow]) -> CallCounts {
 /// `latest` those of the last [`LATEST_SECONDS`] seconds. Only the newest calls can give the verdict `Failed`, because an older fault may be fixed.
 pub fn findings(ends: &CallProxyPair, evidence: &IncidentEvidence, latest: &[TrafficWindow]) -> Vec<CallFinding> {
     let incidents = incident::of(evidence).alarms.into_iter();
-    let own = incidents.filter(|incident| incident.alarm.edges.iter().any(|edge| ends.includes(edge)));
+    let own = Vec::from_iter(incidents.filter(|incident| incident.alarm.edges.iter().any(|edge| ends.includes(edge))));
+    let denial_has_ended = own.iter().any(|incident| incident.denial_has_ended);
     let alarm = |mut incident: incident::TrafficIncident| {
         // Remove the `ursactl why` command from the advice, because the user has just run it.
         if let Some(rest) = incident.advice.strip_suffix(&incident.why_command()) {
@@ -48,7 +49,7 @@ pub fn findings(ends: &CallProxyPair, evidence: &IncidentEvidence, latest: &[Tra
         };
         CallFinding::new(CallStep::Alarm, verdict, finding.message, finding.advice)
     };
-    let mut alarms: Vec<CallFinding> = own.map(alarm).collect();
+    let mut alarms: Vec<CallFinding> = own.into_iter().map(alarm).collect();
     // An alarm leaves out a caller that has stopped while others go on.
     let degraded = evidence
         .findings
@@ -71,7 +72,7 @@ pub fn findings(ends: &CallProxyPair, evidence: &IncidentEvidence, latest: &[Tra
             let message = format!("The calls from zone {} are not known: {}", missing.zone, missing.reason);
             CallFinding::unchecked(CallStep::Calls, message, "")
         }
-        None => of_calls(ends, &counted(ends, &evidence.calls), &counted(ends, latest)),
+        None => of_calls(ends, &counted(ends, &evidence.calls), &counted(ends, latest), denial_has_ended),
     };
     // An alarm names the cause of the same failures, so it is the step at which the call ends.
     if calls.has_failed() && alarms.iter().any(CallFinding::has_failed) {
@@ -80,7 +81,7 @@ pub fn findings(ends: &CallProxyPair, evidence: &IncidentEvidence, latest: &[Tra
     [calls].into_iter().chain(alarms).collect()
 }
 
-fn of_calls(ends: &CallProxyPair, minute: &CallCounts, latest: &CallCounts) -> CallFinding {
+fn of_calls(ends: &CallProxyPair, minute: &CallCounts, latest: &CallCounts, denial_has_ended: bool) -> CallFinding {
     let bad = |counts: &CallCounts| counts.failed() + counts.refused();
     match (minute.calls(), bad(minute)) {
         (_, 0) if latest.stalls() > 0 => {
@@ -135,7 +136,13 @@ fn of_calls(ends: &CallProxyPair, minute: &CallCounts, latest: &CallCounts) -> C
         );
     }
     // A status such as 404 can be a normal answer. A denial proves nothing about one path, because all paths are counted together.
-    let proving = latest.failed() + if ends.names_path { 0 } else { latest.calls_with(Reason::is_denial) };
+    let proving = if denial_has_ended {
+        message += ". The permissions have changed since then";
+        // A proxy denies a TCP call by closing it.
+        latest.failed().saturating_sub(latest.calls_with(|reason| reason == Reason::Closed))
+    } else {
+        latest.failed() + if ends.names_path { 0 } else { latest.calls_with(Reason::is_denial) }
+    };
     let newest = if latest.calls() > 0 { latest } else { minute };
     if proving >= MIN_BAD_CALLS && proving * 2 > latest.calls() {
         CallFinding::failed(CallStep::Calls, message, advice)

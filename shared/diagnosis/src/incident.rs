@@ -126,6 +126,9 @@ pub struct TrafficIncident {
     /// The instances that adaptive round robin avoids.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub avoided: Vec<AvoidedInstance>,
+    /// Whether the permissions refused these calls on purpose, and have been changed since.
+    #[serde(skip)]
+    pub denial_has_ended: bool,
 }
 
 fn summary(alarm: &TrafficAlarm) -> String {
@@ -146,6 +149,7 @@ impl TrafficIncident {
             changes: Vec::new(),
             deploy: None,
             avoided: Vec::new(),
+            denial_has_ended: false,
             alarm,
         }
     }
@@ -279,10 +283,12 @@ fn explain_alone(
     incident.alarm.certain &= incident.alarm.what != AlarmKind::Refused || is_denied;
     incident.alarm.certain &= !may_be_of_unready_pods(incident, service, paths);
     // A proxy denies a TCP call by closing it, so the caller counts a failure.
-    if incident.alarm.what == AlarmKind::Failed
-        && incident.is_mostly(|reason| reason == Reason::Closed)
-        && paths.denies_all(&incident.alarm)
-    {
+    let is_closed = incident.alarm.what == AlarmKind::Failed && incident.is_mostly(|reason| reason == Reason::Closed);
+    let is_shut_out = (is_closed || is_denied) && paths.denies_all(&incident.alarm);
+    if is_shut_out && causes::explain_by_route(incident, paths) {
+        return;
+    }
+    if is_shut_out && is_closed {
         let callers = BTreeSet::from_iter(incident.alarm.edges.iter().map(|edge| edge.from.to_string()));
         let reason = format!("the mesh denies the calls from {}", listed(callers));
         return incident.explain(IncidentCauseKind::Unknown, &reason, why);

@@ -175,7 +175,7 @@ impl AlarmRecoveryEvidence {
         let mut findings = evidence.findings.clone();
         let mut intended = DenialClassifier::new(&evidence.catalog).take_intended(&mut findings);
         // A zone that has lost its records takes a former caller for a stranger, so that proves nothing about an open alarm.
-        intended.remove(&IntendedDenialReason::Stranger);
+        intended.retain(|reason, _| matches!(reason, IntendedDenialReason::Denial { .. }));
         let denied = intended.into_values().flatten();
         Self {
             findings,

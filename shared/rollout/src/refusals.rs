@@ -2,7 +2,10 @@
 //!
 //! A refusal is intended in two cases:
 //! - A `deny` entry names the caller. A prefix that is shorter than the caller's SPIFFE ID does not, because it can match by mistake.
-//! - The permissions refuse a caller whose calls to that port have never worked.
+//! - The permissions refuse a caller whose calls to that port have never worked. That does not hold for a canary of a service that the
+//!   caller may call, because a route has moved working calls there.
+//!
+//! Its last reports are no outage either, after the denial is lifted or a first permission is written.
 //!
 //! Invariant: a refusal about which something is not known counts as an outage.
 
@@ -29,10 +32,13 @@ use ursa_policy::{
 };
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{
-    CallCounts, CallingWorkload, Reason, TrafficEdge, TrafficWindow, detector, findings::DegradedEdge, report::MAX_INTERVAL_SECONDS,
+    CallCounts, CallingWorkload, Reason, TrafficEdge, TrafficWindow,
+    detector::{self, EdgeAnomaly},
+    findings::DegradedEdge,
+    report::MAX_INTERVAL_SECONDS,
 };
 
-use crate::ActiveRollout;
+use crate::{ActiveRollout, splits::route_splits};
 
 /// Maximum number of proxies of one service whose permissions are read. They usually have the same ones.
 const MAX_PROXIES: usize = 20;
@@ -40,6 +46,8 @@ const MAX_PROXIES: usize = 20;
 const MAX_EARLIER: usize = 256;
 /// Seconds after the end of a denial in which its last refusals can still be reported.
 const REPORTED_WITHIN: u64 = MAX_INTERVAL_SECONDS + 10;
+/// A permission that ended at most this many seconds before some refusals began may be their cause.
+const CAUSED_WITHIN: u64 = 60;
 
 type Proxy = Arc<ParsedResource<Dataplane>>;
 
@@ -56,6 +64,8 @@ pub enum IntendedDenialReason {
     },
     /// The permissions refuse the caller, and none of its calls to the port has ever worked.
     Stranger,
+    /// No permission let the caller in until this one was written, and no refusal has come since.
+    Admitted { policy: ResourceKey },
 }
 
 /// The source of one version of a permission.
@@ -132,6 +142,15 @@ impl Permission {
         self.deny.iter().any(|entry| is_wanted(entry) && call.is_named_by(entry)) && self.applies_to(receiver)
     }
 
+    fn allows(&self, call: Call<'_>, receiver: &Receiver) -> bool {
+        self.allow.iter().any(|entry| call.is_matched_by(entry)) && self.applies_to(receiver)
+    }
+
+    /// The time of the last write, in seconds since 1970.
+    fn written(&self) -> u64 {
+        self.policy.resource.modified.0 / 1000
+    }
+
     fn as_denial(&self) -> IntendedDenialReason {
         IntendedDenialReason::Denial {
             policy: self.policy.resource.key.clone(),
@@ -151,6 +170,8 @@ struct Topology {
     proxies: Vec<Proxy>,
     /// The SPIFFE IDs of the callers that have a proxy.
     identities: BTreeMap<CallingWorkload, BTreeSet<String>>,
+    /// For each canary or other release, the services whose calls a route sends there.
+    parents: OnceLock<BTreeMap<ResourceKey, Vec<Arc<ParsedResource<MeshService>>>>>,
 }
 
 /// Explains the refusals of calls by the permissions in a catalog. It reads each mesh at its first use.
@@ -237,7 +258,7 @@ impl DenialClassifier {
             .flat_map(|zone| &mut zone.edges)
         {
             for trouble in std::mem::take(&mut one.troubles) {
-                match self.explain(one, trouble.kind) {
+                match self.explain(one, &trouble) {
                     Some(refusal) => intended.entry(refusal).or_default().push(DegradedEdge {
                         troubles: vec![trouble],
                         ..one.clone()
@@ -249,7 +270,8 @@ impl DenialClassifier {
         intended
     }
 
-    fn explain(&self, degraded: &DegradedEdge, kind: detector::AlarmKind) -> Option<IntendedDenialReason> {
+    fn explain(&self, degraded: &DegradedEdge, trouble: &EdgeAnomaly) -> Option<IntendedDenialReason> {
+        let kind = trouble.kind;
         let DegradedEdge { edge, counts, caller, .. } = degraded;
         let signs = Signs::of(counts, kind).filter(|_| !edge.to.is_passthrough())?;
         let topology = self.topology(&edge.mesh)?;
@@ -264,7 +286,9 @@ impl DenialClassifier {
             };
             is_in_time && one.deny.iter().any(|entry| ids.iter().any(|id| names(entry, id)))
         }));
-        if denying.is_empty() && !caller.never_worked {
+        let is_later = |one: &Permission| one.version == Version::Stored && one.written() > trouble.since;
+        let may_have_ended = |one: &Permission| is_later(one) && last_bad.is_some_and(|last| last <= one.written() + REPORTED_WITHIN);
+        if denying.is_empty() && !caller.never_worked && !permissions.iter().any(may_have_ended) {
             return None;
         }
         let (receivers, snis) = topology.receivers(edge, counts);
@@ -288,11 +312,27 @@ impl DenialClassifier {
         {
             return Some(denial.as_denial());
         }
+        if all.iter().all(is_allowed) {
+            // A permission that applied when the refusals began, or just before, shows that they are an outage.
+            let is_recent = |one: &&Permission| !matches!(one.version, Version::EndedAt(end) if end + CAUSED_WITHIN < trouble.since);
+            let recent = permissions.iter().filter(is_recent);
+            let allowing = Vec::from_iter(recent.filter(|one| all.iter().any(|(call, at)| one.allows(*call, at))));
+            let first = allowing.iter().min_by_key(|one| one.written())?;
+            let policy = first.policy.resource.key.clone();
+            return (allowing.iter().all(|one| is_later(one)) && may_have_ended(first))
+                .then_some(IntendedDenialReason::Admitted { policy });
+        }
         let was_allowed = |(call, at): &(Call<'_>, &Receiver)| {
             let mut all = permissions.iter();
             all.any(|one| one.allow.iter().any(|entry| call.is_named_by(entry)) && one.applies_to(at))
         };
-        (caller.never_worked && !all.iter().any(|one| is_allowed(one) || was_allowed(one))).then_some(IntendedDenialReason::Stranger)
+        let is_moved = || {
+            let parents = topology.parent_inbounds(&self.catalog, edge);
+            ids.iter()
+                .any(|id| parents.iter().any(|at| lets_in(permissions, Call { id, snis: &[] }, at)))
+        };
+        let is_stranger = caller.never_worked && !all.iter().any(|one| is_allowed(one) || was_allowed(one)) && !is_moved();
+        is_stranger.then_some(IntendedDenialReason::Stranger)
     }
 
     /// Returns the permissions of a mesh: the stored ones, those of running rollouts, and then earlier versions.
@@ -335,9 +375,8 @@ impl DenialClassifier {
 /// Whether the stored permissions let some requests of a call in.
 fn lets_in(permissions: &[Permission], call: Call<'_>, receiver: &Receiver) -> bool {
     let stored = || permissions.iter().filter(|one| one.version == Version::Stored);
-    let allows = |one: &Permission| one.allow.iter().any(|entry| call.is_matched_by(entry)) && one.applies_to(receiver);
     let shuts_out = |entry: &PermissionMatch| covers_all_requests(entry) && call.is_matched_by(entry);
-    stored().any(allows) && !stored().any(|one| one.deny.iter().any(shuts_out) && one.applies_to(receiver))
+    stored().any(|one| one.allows(call, receiver)) && !stored().any(|one| one.deny.iter().any(shuts_out) && one.applies_to(receiver))
 }
 
 /// How well the bad calls of an edge fit a refusal by a permission.
@@ -394,17 +433,43 @@ impl Topology {
             destinations: destinations.with_external(parsed(catalog, Kind::MeshExternalService, mesh)),
             proxies,
             identities,
+            parents: OnceLock::new(),
         }
+    }
+
+    fn destination(&self, edge: &TrafficEdge) -> Option<&ServiceDestination> {
+        self.destinations.named(&edge.to.name).iter().find(|one| {
+            let kri = one.kri();
+            one.resource().kind().name() == edge.to.kind && kri.zone == edge.to.zone && kri.namespace == edge.to.namespace
+        })
+    }
+
+    /// Returns the inbounds of the other services whose calls a route sends to the service of an edge.
+    fn parent_inbounds(&self, catalog: &ResourceCatalog, edge: &TrafficEdge) -> Vec<Receiver> {
+        let parents = self.parents.get_or_init(|| {
+            let mut all = BTreeMap::<_, Vec<_>>::new();
+            let splits = route_splits(catalog, &edge.mesh, &self.destinations);
+            for split in splits.iter().filter(|split| split.is_release) {
+                let releases = split.backends.iter().map(|backend| &backend.destination.resource().key);
+                for release in releases.filter(|key| **key != split.parent.resource().key) {
+                    all.entry(release.clone())
+                        .or_default()
+                        .extend(split.parent.members().iter().cloned());
+                }
+            }
+            all
+        });
+        let own = self.destination(edge).and_then(|called| parents.get(&called.resource().key));
+        let ports = own
+            .into_iter()
+            .flatten()
+            .flat_map(|parent| parent.spec.ports.iter().map(move |port| (parent, port.port)));
+        ports.flat_map(|(parent, port)| self.inbounds(parent, port)).collect()
     }
 
     /// Returns the places that receive the calls of an edge, and the server names that those calls may have.
     fn receivers(&self, edge: &TrafficEdge, counts: &CallCounts) -> (Vec<Receiver>, Vec<String>) {
-        let mut named = self.destinations.named(&edge.to.name).iter();
-        let destination = named.find(|one| {
-            let kri = one.kri();
-            one.resource().kind().name() == edge.to.kind && kri.zone == edge.to.zone && kri.namespace == edge.to.namespace
-        });
-        let backend = destination.and_then(|destination| {
+        let backend = self.destination(edge).and_then(|destination| {
             let port = destination.ports().iter().find(|port| port.section() == edge.to.port)?;
             Some(DestinationPort { destination, port })
         });

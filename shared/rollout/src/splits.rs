@@ -1,5 +1,7 @@
 //! Finds the services to which the routes of a mesh send the calls of another service, such as its canary.
 
+use std::sync::Arc;
+
 use ursa_model::{
     Kind, Resource,
     kind::{
@@ -18,6 +20,7 @@ use ursa_state::ResourceCatalog;
 
 /// One rule of a route: the service that callers name, and the ports that get their calls.
 pub struct RouteSplit<'a> {
+    pub route: Arc<Resource>,
     pub parent: &'a ServiceDestination,
     /// The name or number of the parent's port, or `None` for all its ports.
     pub section: Option<String>,
@@ -45,6 +48,7 @@ pub fn route_splits<'a>(catalog: &ResourceCatalog, mesh: &str, destinations: &'a
                     let is_near =
                         |one: &DestinationPort<'_>| one.destination.resource().label(K8S_NAMESPACE).unwrap_or_default() == namespace;
                     found.push(RouteSplit {
+                        route: route.clone(),
                         parent,
                         section: target.section_name.clone(),
                         is_release: is_owners && takes_any_path && backends.iter().all(is_near),

@@ -1,10 +1,10 @@
-//! Names the causes that are no change of the configuration: a deploy, a host outside of the mesh, or the application.
+//! Names the causes that the history of changes does not show: a deploy, a canary's permissions, a host outside of the mesh, or the application.
 
 use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;
 use ursa_traffic::{CalledServicePort, Reason, deploys, detector::AlarmKind};
 
-use super::{IncidentCauseKind, TrafficIncident};
+use super::{IncidentCauseKind, TrafficIncident, paths::Paths};
 use crate::{IncidentEvidence, listed, services::ServiceHealth};
 
 /// The start of new instances of a service.
@@ -80,6 +80,27 @@ pub(super) fn explain_by_deploy(incident: &mut TrafficIncident, service: Option<
         instances: deploy.started.clone(),
         version: deploy.version.clone(),
     });
+    true
+}
+
+/// Names the route that sends calls to a canary whose permissions refuse them. Returns whether there is one.
+pub(super) fn explain_by_route(incident: &mut TrafficIncident, paths: &Paths<'_>) -> bool {
+    let edge = incident.alarm.edges.first();
+    let Some((caller, (route, parent))) = edge.and_then(|edge| Some((edge.from.to_string(), paths.route_to(edge)?))) else {
+        return false;
+    };
+    let parent = CalledServicePort {
+        zone: String::new(),
+        ..parent
+    };
+    let (kind, name) = (route.kind(), route.display_name());
+    incident.explain(
+        IncidentCauseKind::Unknown,
+        &format!("{kind} {name} sends calls of {parent} there, but the permissions do not let them in"),
+        format!(
+            "Let them in with `ursactl allow {caller} {parent}`, or change the route. `ursactl why {caller} {parent}` checks each step"
+        ),
+    );
     true
 }
 

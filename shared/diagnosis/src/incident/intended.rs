@@ -50,36 +50,48 @@ fn notice(mut alarm: TrafficAlarm, refusal: &IntendedDenialReason, view: &StoreV
     alarm.certain = false;
     let callers = listed(BTreeSet::from_iter(alarm.edges.iter().map(|edge| edge.from.to_string())));
     let mut incident = TrafficIncident::new(alarm);
+    incident.denial_has_ended = matches!(
+        refusal,
+        IntendedDenialReason::Denial { is_lifted: true, .. } | IntendedDenialReason::Admitted { .. }
+    );
     let (verb, reason, advice) = match refusal {
         IntendedDenialReason::Denial {
             policy,
             revision,
             is_lifted,
         } => {
-            let name = view.get(policy).map_or(policy.name(), |stored| stored.display_name());
+            let name = display_name(view, policy);
             let author = author(view, policy, *revision);
             let by = author.map(|author| format!(", written by {author},")).unwrap_or_default();
-            let verb = if *is_lifted {
-                "denied them until it was changed or deleted"
-            } else {
-                "denies them"
+            let (state, verb) = match is_lifted {
+                true => ("were denied", "denied them until it was changed or deleted"),
+                false => ("are denied", "denies them"),
             };
             let advice = if author.is_some() {
                 ""
             } else {
                 "`ursactl history` shows who wrote it"
             };
-            ("are denied", format!("MeshTrafficPermission {name}{by} {verb}"), advice.to_owned())
+            (state, format!("MeshTrafficPermission {name}{by} {verb}"), advice.to_owned())
         }
         IntendedDenialReason::Stranger => (
             "are not allowed",
             "No MeshTrafficPermission lets them in, and none of them has ever worked".to_owned(),
             format!("If they should work, use `ursactl allow`. {}", incident.why_command()),
         ),
+        IntendedDenialReason::Admitted { policy } => (
+            "were not allowed",
+            format!("MeshTrafficPermission {} lets them in now", display_name(view, policy)),
+            String::new(),
+        ),
     };
     incident.summary = format!("Calls from {callers} to {} {verb}", incident.alarm.service);
     (incident.blame, incident.reason, incident.advice) = (IncidentCauseKind::Denial, reason, advice);
     incident
+}
+
+fn display_name<'a>(view: &'a StoreView, policy: &'a ResourceKey) -> &'a str {
+    view.get(policy).map_or(policy.name(), |stored| stored.display_name())
 }
 
 /// Returns the user who wrote a policy in `revision`. `None` if that revision is too old, or came from another control plane.

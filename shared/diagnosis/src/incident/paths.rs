@@ -8,11 +8,12 @@ use std::{
 
 use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
 use ursa_policy::ParsedResource;
-use ursa_traffic::{TrafficEdge, alarms::TrafficAlarm, detector};
+use ursa_rollout::splits::route_splits;
+use ursa_traffic::{CalledServicePort, TrafficEdge, alarms::TrafficAlarm, detector};
 
 use super::{denials, effects::is_unavailable};
 use crate::{
-    IncidentEvidence,
+    IncidentEvidence, evidence,
     hazards::MeshCheckCache,
     inspect,
     services::ServiceHealth,
@@ -143,6 +144,18 @@ impl<'a> Paths<'a> {
     pub(super) fn denies_all(&self, alarm: &TrafficAlarm) -> bool {
         let is_denied = |edge: &TrafficEdge| is_let_in(self.state(), self.survey(), edge) == Some(false);
         (1..=MAX_CHECKED).contains(&alarm.edges.len()) && alarm.edges.iter().all(is_denied)
+    }
+
+    /// Returns a route that sends the calls of another service to the port of an edge, and that service.
+    pub(super) fn route_to(&self, edge: &TrafficEdge) -> Option<(Arc<Resource>, CalledServicePort)> {
+        let state = self.state();
+        let called = state.port_of(&edge.to)?.kri();
+        let splits = route_splits(state.catalog, self.mesh, &state.picture.destinations);
+        let mut leading = splits
+            .into_iter()
+            .filter(|split| split.backends.iter().any(|backend| backend.kri() == called));
+        let split = leading.find(|split| split.is_release && split.parent.kri().name != edge.to.name)?;
+        Some((split.route, evidence::callee(split.parent.kri())))
     }
 
     /// Names the MeshCircuitBreakers of the alarm's first caller, with their limits. Empty if none applies.

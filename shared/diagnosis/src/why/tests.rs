@@ -26,6 +26,8 @@ pub(crate) struct Mesh {
     state: StoreState,
     observed: ObservedStateStore,
     requests: u128,
+    /// The time of the next writes.
+    pub(crate) clock: Timestamp,
     reports: ZoneDiagnosisFacts,
     lost: Vec<crate::LostProxy>,
 }
@@ -58,6 +60,7 @@ impl Mesh {
             state: StoreState::default(),
             observed: ObservedStateStore::default(),
             requests: 0,
+            clock: NOW,
             reports: ZoneDiagnosisFacts::default(),
             lost: Vec::new(),
         };
@@ -122,7 +125,7 @@ impl Mesh {
 
     pub(crate) fn apply(&mut self, op: WriteOp) {
         self.requests += 1;
-        let mut set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
+        let mut set = Changeset::atomic(RequestId(self.requests), self.clock, vec![op]);
         set.actor = "ada".to_owned();
         assert!(
             self.state

@@ -156,6 +156,7 @@ fn lifted_denial_stays_a_notice_unless_the_calls_go_on_failing() {
     for (later, is_alarm) in [(4, false), (60, true)] {
         findings(&mut evidence).edges[0].last_bad = Some(SECONDS + later);
         assert_eq!(pages(&evidence), is_alarm, "the last bad call came {later} s later");
+        assert_eq!(of(&evidence).alarms[0].summary.ends_with("were denied"), !is_alarm);
     }
 }
 
@@ -184,6 +185,127 @@ fn refused_stranger_is_a_notice_and_a_former_caller_an_alarm() {
     let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Closed);
     findings(&mut evidence).edges[0].caller.never_worked = true;
     assert!(pages(&evidence), "an allowed caller is no stranger");
+}
+
+/// The evidence of refusals that began half a minute before the mesh's resources were written, and ended `last_bad` seconds after.
+fn earlier_refusals(mesh: &Mesh, reason: Reason, last_bad: u64) -> IncidentEvidence {
+    let mut evidence = outage(mesh, revision(mesh), kind_of(reason), reason);
+    let degraded = &mut findings(&mut evidence).edges[0];
+    (degraded.troubles[0].since, degraded.last_bad) = (SECONDS - 30, Some(SECONDS + last_bad));
+    evidence
+}
+
+#[test]
+fn refusals_before_a_first_permission_are_not_blamed_on_the_application() {
+    for reason in REFUSALS {
+        let mut mesh = mesh();
+        let found = of(&earlier_refusals(&mesh, reason, 4)).alarms.remove(0);
+        let message = "Calls from frontend to backend in east were not allowed. MeshTrafficPermission frontend lets them in now";
+        assert_eq!((check::of_incident(&found).message.as_str(), found.alarm.certain), (message, false));
+
+        let blame = |evidence: IncidentEvidence| of(&evidence).alarms[0].blame;
+        assert_ne!(blame(earlier_refusals(&mesh, reason, 60)), IncidentCauseKind::Denial, "they go on");
+        mesh.store(
+            PERMISSION,
+            "frontend",
+            [("team".into(), "a".into())].into(),
+            permission("allow", FRONTEND),
+        );
+        assert_ne!(
+            blame(earlier_refusals(&mesh, reason, 4)),
+            IncidentCauseKind::Denial,
+            "they were allowed before"
+        );
+    }
+}
+
+#[test]
+fn refusals_stay_an_outage_if_a_permission_ended_just_before_them() {
+    for (pause, is_outage) in [(10, true), (3600, false)] {
+        let mut mesh = mesh();
+        mesh.delete(PERMISSION, "frontend");
+        mesh.clock = Timestamp(NOW.0 + (pause + 30) * 1000);
+        mesh.store(PERMISSION, "again", Labels::new(), permission("allow", FRONTEND));
+        let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Failed, Reason::Closed);
+        let degraded = &mut findings(&mut evidence).edges[0];
+        (degraded.troubles[0].since, degraded.last_bad) = (SECONDS + pause, Some(SECONDS + pause + 30));
+        assert_eq!(pages(&evidence), is_outage, "{pause} s");
+    }
+}
+
+#[test]
+fn why_does_not_fail_by_the_refusals_before_a_permission() {
+    let mesh = mesh();
+    let ends = mesh.why("frontend", "backend").ends.unwrap();
+    let fails = |reason, last_bad, newest| {
+        let mut evidence = earlier_refusals(&mesh, reason, last_bad);
+        let DegradedEdge { edge, counts, .. } = findings(&mut earlier_refusals(&mesh, newest, 0)).edges.remove(0);
+        evidence.calls = vec![TrafficWindow {
+            flows: vec![ursa_traffic::ledger::EdgeTraffic {
+                edge,
+                counts,
+                ..Default::default()
+            }],
+            ..TrafficWindow::default()
+        }];
+        let found = crate::call_results::findings(&ends, &evidence, &evidence.calls);
+        found.iter().any(|finding| finding.has_failed())
+    };
+    for reason in REFUSALS {
+        assert!(!fails(reason, 4, reason), "{reason:?}");
+        assert!(fails(reason, 60, reason), "{reason:?} goes on");
+        assert!(fails(reason, 4, ERROR), "{reason:?} has given way to errors");
+    }
+}
+
+#[test]
+fn canary_that_refuses_the_callers_of_its_service_is_an_alarm() {
+    let named = |name: &str| json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}});
+    let at_backend = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "backend"}});
+    for (path, is_allowed, is_alarm) in [("/", true, true), ("/admin", true, false), ("/", false, false)] {
+        let mut mesh = mesh();
+        let mut allowed = permission(
+            "allow",
+            if is_allowed {
+                "spiffe://default.east.mesh.local/workload/new"
+            } else {
+                REPORT
+            },
+        );
+        allowed["targetRef"] = at_backend.clone();
+        mesh.store(PERMISSION, "stable", Labels::new(), allowed);
+        for name in ["new", "next"] {
+            let networking = json!({"address": "192.0.2.4", "inbound": [{"port": 8080, "name": "http", "protocol": "http"}]});
+            mesh.proxy(name, labels("east", &[("kuma.io/workload", name)]), networking);
+        }
+        let service = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "next"}}},
+            "ports": [{"port": 8080, "name": "http", "targetPort": 8080, "appProtocol": "http"}]});
+        mesh.store(
+            Type::MeshService,
+            "next",
+            labels("east", &[("kuma.io/display-name", "next")]),
+            service,
+        );
+        let mut evidence = outage(&mesh, revision(&mesh), AlarmKind::Refused, DENIED);
+
+        let mut canary = named("next");
+        canary["port"] = json!(8080);
+        let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "default": {"backendRefs": [canary]}});
+        let route = json!({"to": [{"targetRef": named("backend"), "rules": [rule]}]});
+        mesh.store(Type::MeshHTTPRoute, "canary", Labels::new(), route);
+        evidence.catalog = mesh.catalog();
+        let degraded = &mut findings(&mut evidence).edges[0];
+        (degraded.edge.from.workload, degraded.edge.to.name) = ("new".to_owned(), "next".to_owned());
+        degraded.caller.never_worked = true;
+        assert_eq!(pages(&evidence), is_alarm, "{path} {is_allowed}");
+        let found = of(&evidence).alarms.remove(0);
+        let names_route = found.reason.starts_with("MeshHTTPRoute canary sends calls of backend there");
+        assert_eq!(
+            names_route && found.advice.contains("`ursactl allow new backend`"),
+            is_alarm,
+            "{found:#?}"
+        );
+    }
 }
 
 #[test]
