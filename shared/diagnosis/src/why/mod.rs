@@ -40,6 +40,7 @@ pub mod pair;
 mod permission;
 mod pod;
 mod request;
+mod route_parent;
 mod routes;
 pub(crate) mod targets;
 #[cfg(test)]
@@ -367,7 +368,7 @@ pub fn explain(asked: &CallDiagnosisInput<'_>) -> CallExplanation {
         true => call.reach(&found.backend, &request),
         false => routes::follow(&call, &found.backend, &request),
     };
-    trail.findings.insert(0, call_path::outbound(&state, &caller, &found));
+    trail.findings.insert(0, route_parent::check_outbound(&call, &found));
     behind::of_caller(&state, asked.reports, &caller, &mut trail.findings);
     steps.extend(trail.findings);
     let (kri, matched) = (found.backend.kri(), state.matched(&caller));

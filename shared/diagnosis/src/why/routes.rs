@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use regex::Regex;
 use ursa_model::{
-    Kind,
+    Kind, Kri,
     duration::GoDuration,
     kind::mesh_http_route::{HttpRouteMatch, PathMatchType, PathRewriteType, QueryParamMatch, QueryParamMatchType},
 };
@@ -31,11 +31,8 @@ pub(super) fn follow(call: &Call<'_>, to: &DestinationPort<'_>, request: &Reques
         return call.reach(to, &Request::default());
     }
     if let Some(split) = tcp_route::split(&matched, to, destinations) {
-        let rule = matched.outbound.get(&Kind::MeshTCPRoute).and_then(|rules| rules.exactly(&to.kri()));
-        let names = rule.iter().flat_map(|rule| &rule.origins).map(|origin| &origin.policy.name);
-        let title = format!("MeshTCPRoute {}", listed(names));
         let lost = (u64::from(split.nowhere), "closes the connections".to_owned());
-        return to_backends(call, &title, &split.backends, lost, request);
+        return to_backends(call, &tcp_route_title(&matched, to), &split.backends, lost, request);
     }
     let routes = http_route::routes(matched.outbound.get(&Kind::MeshHTTPRoute).map(Arc::as_ref), to, destinations);
     if routes.is_empty() {
@@ -67,6 +64,24 @@ pub(super) fn follow(call: &Call<'_>, to: &DestinationPort<'_>, request: &Reques
         )),
         false => branches::join(CallStep::Route, possible.into_iter().map(branch)).after(changed),
     }
+}
+
+fn tcp_route_title(matched: &ProxyPolicies, to: &DestinationPort<'_>) -> String {
+    let rule = matched.outbound.get(&Kind::MeshTCPRoute).and_then(|rules| rules.exactly(&to.kri()));
+    let names = rule.iter().flat_map(|rule| &rule.origins).map(|origin| &origin.policy.name);
+    format!("MeshTCPRoute {}", listed(names))
+}
+
+/// Names the caller's route that sends calls of the port `to` to `backend`, if there is one.
+pub(super) fn leading_to(call: &Call<'_>, to: &DestinationPort<'_>, backend: &Kri) -> Option<String> {
+    let (matched, destinations) = (call.state.matched(call.caller), &call.state.picture.destinations);
+    let has_backend = |backends: &[RouteBackend]| backends.iter().any(|one| one.destination == *backend);
+    if let Some(split) = tcp_route::split(&matched, to, destinations) {
+        return has_backend(&split.backends).then(|| tcp_route_title(&matched, to));
+    }
+    let routes = http_route::routes(matched.outbound.get(&Kind::MeshHTTPRoute).map(Arc::as_ref), to, destinations);
+    let policy = routes.iter().find(|route| has_backend(&route.backends))?.policy.as_ref()?;
+    Some(format!("MeshHTTPRoute {}", policy.name))
 }
 
 /// Whether a route takes the request. `None` if that depends on something that is not known.

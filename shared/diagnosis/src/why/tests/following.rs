@@ -318,3 +318,38 @@ fn proxy_with_stale_config_makes_the_outcome_unknown() {
         mesh.expect("backend-east", of_own_zone, "");
     }
 }
+
+#[test]
+fn backend_without_an_outbound_names_the_route_that_leads_there() {
+    let mut mesh = Mesh::new();
+    let mut east = backend("east", 1);
+    east.as_object_mut().unwrap().remove("weight");
+    let own_outbound = json!({"outbound": [{"port": 10001, "backendRef": east}]});
+    mesh.frontend(own_outbound.clone());
+    let split = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+        "default": {"backendRefs": [backend("east", 80), backend("west", 20)]}}]);
+    let names_route = |mesh: &Mesh| {
+        let explanation = mesh.why("frontend", "backend-west");
+        let failed = explanation.steps.into_iter().find(CallFinding::has_failed).unwrap();
+        assert!(
+            failed.step == CallStep::Outbound && failed.message.contains("no outbound"),
+            "{failed:?}"
+        );
+        let is_named = failed.message.contains("MeshHTTPRoute r sends its calls of backend there");
+        assert_eq!(failed.advice.starts_with("`ursactl why frontend-1 backend:8080` checks"), is_named);
+        is_named
+    };
+    assert!(!names_route(&mesh), "there is no route");
+    mesh.route(Kind::MeshHTTPRoute, split.clone());
+    assert!(names_route(&mesh));
+    assert_eq!(mesh.why("frontend-1", "backend:8080").ends.unwrap().backends.len(), 2);
+
+    mesh.frontend(json!({}));
+    assert!(!names_route(&mesh), "it cannot call the route's service either");
+
+    mesh.frontend(own_outbound);
+    let target = json!({"kind": "MeshService", "labels": east["labels"]});
+    let for_others = json!({"targetRef": proxies(&WEST), "to": [{"targetRef": target, "rules": split}]});
+    mesh.store(Kind::MeshHTTPRoute, "r", global(), for_others);
+    assert!(!names_route(&mesh), "the route is for other callers");
+}
