@@ -71,6 +71,21 @@ fn upgrade_check_names_the_stored_resources_that_fail_the_validation() {
 }
 
 #[test]
+fn upgrade_check_asks_to_repeat_only_the_permissions_that_deny() {
+    for (list, is_asked) in [("allow", false), ("deny", true)] {
+        let bed = CtlFixture::new();
+        let rule = json!({"default": {list: [{"spiffeID": {"type": "Exact", "value": "spiffe://shop/web"}}]}});
+        let permissions = json!({"items": [{"mesh": "shop", "name": "web", "spec": {"rules": [rule]}}]});
+        let responses = [("/cluster", json!({})), ("/meshtrafficpermissions", permissions)];
+        let responses = responses.map(|(path, body)| (path.to_owned(), body));
+        bed.api.lock().unwrap().resources.extend(responses);
+        let done = bed.run(&["upgrade", "check", "--from", "0.6"]);
+        let shown = ["Repeat each", "A loss of access"].map(|text| done.out.contains(text));
+        assert_eq!((done.code, shown), (0, [is_asked, true]), "{}{}", done.out, done.err);
+    }
+}
+
+#[test]
 fn unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
     let bed = CtlFixture::new();
     let file = bed.file("old.yaml", "type: Mesh\nname: default\nlabels: {ursa.io/outbond: closed}\n");
