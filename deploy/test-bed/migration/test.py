@@ -53,7 +53,7 @@ def guide(words: str, machine: str = "web-1", zone: str = "") -> str:
     [block] = [block for block in BLOCKS if words in block]
     unused.discard(block)
     script = block.replace("web-1", machine).replace("east", zone or MACHINES[machine][0])
-    script = re.sub("/etc/ursa|/etc/systemd/system", f"{WORK}/{machine}", script).replace("/opt/ursa", f"{WORK}/bin")
+    script = re.sub("/etc/ursa|/etc/systemd/system|/var/lib", f"{WORK}/{machine}", script).replace("/opt/ursa", f"{WORK}/bin")
     if machine == IPV6:
         script = script.replace("migrate withdraw", "migrate withdraw --has-ipv4")
     if machine in NOT_REDIRECTED:
@@ -192,6 +192,8 @@ def move(machine: str, unit: str = "ursa-sidecar") -> None:
         caller.judge(False)
     guide(f"enable --now {unit}", machine)
     guide("migrate status --context east", machine)
+    if unit == "ursa-sidecar":
+        wait_for(f"test -s {machine}/{unit}/stored-config")
     for caller in own:
         caller.judge(True)
 
