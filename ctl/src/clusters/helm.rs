@@ -1,5 +1,6 @@
 //! Runs `helm` with the charts that are built into this program.
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
@@ -285,8 +286,9 @@ impl Release {
     }
 }
 
+/// Writes the charts to a folder in which no other user can change them, whatever the umask.
 fn unpack() -> std::io::Result<tempfile::TempDir> {
-    let folder = tempfile::tempdir()?;
+    let folder = tempfile::Builder::new().permissions(fs::Permissions::from_mode(0o700)).tempdir()?;
     for (name, bytes) in FILES {
         let path = folder.path().join(name);
         path.parent().map(fs::create_dir_all).transpose()?;
@@ -300,6 +302,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn folder_of_the_charts_is_private() {
+        let folder = unpack().unwrap();
+        assert_eq!(folder.path().metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
 
     fn release(chart: &'static str, values: Value) -> Release {
         Release::planned(&Cluster { context: "one".into() }, chart, "east", values)

@@ -2,7 +2,9 @@
 //!
 //! Readiness and diagnostics are served until Envoy has exited. Their tasks, and the tasks of a [`CompanionTasks`], therefore keep running
 //! during the drain. When [`run`] returns, Envoy is no longer running.
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -528,7 +530,10 @@ impl Folder {
                 })
             }
             None => {
-                let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempdir().map_err(Error::TempDir)?;
+                // tempfile's default is 0777 less the umask (`Builder::permissions`), which may open Envoy's admin socket to a group.
+                let private = Permissions::from_mode(0o700);
+                let temporary = tempfile::Builder::new().prefix(TEMPORARY).permissions(private).tempdir();
+                let temporary = temporary.map_err(Error::TempDir)?;
                 Ok(Self {
                     path: temporary.path().to_owned(),
                     _lock: DataFolderLock::acquire(temporary.path())?,
@@ -536,5 +541,16 @@ impl Folder {
                 })
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn temporary_working_folder_is_private() {
+        let folder = Folder::open(None, &InheritableSockets::default()).unwrap();
+        assert_eq!(folder.path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 }

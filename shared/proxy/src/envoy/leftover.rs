@@ -193,7 +193,7 @@ mod tests {
 
     /// Starts a process that looks like an Envoy for the node `node`, with its bootstrap in `folder`.
     fn start(program: &Path, folder: &Path, node: &str) -> Child {
-        std::fs::create_dir(folder).unwrap();
+        ursa_runtime::fs::create_dir(folder, 0o700).unwrap();
         let bootstrap = folder.join(BOOTSTRAP);
         std::fs::write(&bootstrap, format!("{{node: {{id: {node}}}, admin: {{}}}}")).unwrap();
         let launch = EnvoyCommandLine {
