@@ -33,7 +33,7 @@ pub enum TokenCommand {
     /// Show the issued tokens, and those that zones and proxies use
     #[command(alias = "ls")]
     List(list::TokenListArgs),
-    /// Revoke a token, and disconnect the zone or the proxies that use it
+    /// Revoke a token and its certificates, and disconnect the zone or the proxies that use it
     Revoke(revoke::TokenRevokeArgs),
     /// Replace the key that signs one kind of token
     RotateKey(revoke::RotateKeyArgs),

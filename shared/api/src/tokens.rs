@@ -57,6 +57,9 @@ pub struct TokenInfo {
     pub kind: TokenKind,
     /// The name of the user or zone. For a proxy, its name or else its workload; empty if the token is for any proxy of the mesh.
     pub holder: String,
+    /// The workload that a proxy's token names. Empty if it names none, or if a release before 0.8 has recorded it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub workload: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mesh: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]

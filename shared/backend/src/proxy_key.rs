@@ -13,8 +13,8 @@ use ursa_model::{
 use ursa_pki::token::{KeysAndRevocations, TokenKeyError, TokenSecretFamily, VerifyingKey, stored::TokenSecretPurpose};
 use ursa_state::StoreView;
 
-/// Name prefix of a zone's own Secret whose usual name belongs to the global control plane, such as a signing key or a revocation list.
-pub const KEPT_PREFIX: &str = "made-in-zone-";
+pub use ursa_pki::token::stored::KEPT_PREFIX;
+
 /// The text before the fingerprint, in the name of the public half of a zone's own key.
 const PUBLIC_INFIX: &str = ".public-";
 

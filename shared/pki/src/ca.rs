@@ -1,7 +1,7 @@
 //! Certificate authorities of a mesh, and the X.509-SVIDs that they issue.
 //!
-//! A leaf certificate has no subject and exactly one URI SAN. That SAN is critical and lies in the CA's trust domain. A leaf never outlives
-//! its CA or that CA's issuers. zone-cp decides when certificates are issued and where secrets are stored.
+//! A leaf certificate has exactly one URI SAN, which lies in the CA's trust domain. Its subject names only the token that has got it. A leaf
+//! never outlives its CA or that CA's issuers. zone-cp decides when certificates are issued and where secrets are stored.
 //!
 //! Source: SPIFFE X509-SVID standard; Kuma, `pkg/core/resources/apis/meshidentity/providers/bundled`.
 use std::fmt;
@@ -19,6 +19,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::path;
 use crate::spiffe::{SpiffeId, TrustDomain};
 use crate::text;
+use crate::token::TokenDigest;
 use crate::trust::{CertFingerprint, TrustBundle, TrustedCa};
 
 mod reissue;
@@ -313,17 +314,18 @@ impl CertificateAuthority {
     /// # Errors
     /// `id` is not a workload of the CA's trust domain; the CA is not valid at `now`; `validity` is not positive.
     pub fn issue(&self, id: &SpiffeId, validity: std::time::Duration, now: OffsetDateTime) -> Result<Svid, Error> {
-        self.issue_with_uris(id, &[], validity, now)
+        self.issue_for(id, &[], None, validity, now)
     }
 
-    /// Issues a certificate whose `further` URIs follow the SPIFFE ID, as the sidecars of Kuma 2 expect.
+    /// Issues a certificate for the holder of `token`. Its `further` URIs follow the SPIFFE ID, as the sidecars of Kuma 2 expect.
     ///
     /// # Errors
     /// A URI is not ASCII, or [`Self::issue`] would fail.
-    pub fn issue_with_uris(
+    pub fn issue_for(
         &self,
         id: &SpiffeId,
         further: &[String],
+        token: Option<TokenDigest>,
         validity: std::time::Duration,
         now: OffsetDateTime,
     ) -> Result<Svid, Error> {
@@ -345,8 +347,11 @@ impl CertificateAuthority {
         let pair = KeyPair::generate_for(KeyType::EcP256.algorithm())?;
         let serial = serial()?;
         let mut params = CertificateParams::default();
-        // Leave the subject empty. The SAN must then be critical, and rcgen marks it so.
+        // With an empty subject, the SAN must be critical, and rcgen marks it so.
         params.distinguished_name = DistinguishedName::new();
+        if let Some(token) = token.filter(|_| !self.way.iter().any(constrains_subjects)) {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, token.unit());
+        }
         params.subject_alt_names = vec![uri(id)?];
         for uri in further {
             params.subject_alt_names.push(SanType::URI(uri.as_str().try_into()?));
@@ -389,6 +394,17 @@ pub fn renew_at(not_before: OffsetDateTime, not_after: OffsetDateTime, jitter: f
     };
     let life = (not_after - not_before).max(Duration::ZERO);
     not_before.saturating_add(life * (1.0 / 6.0 + jitter))
+}
+
+/// Whether a CA limits the subjects below it (RFC 5280, 4.2.1.10). Only an empty subject is sure to verify there, so those certificates
+/// must name no token.
+pub fn constrains_subjects(ca: &TrustedCa) -> bool {
+    let Ok((_, parsed)) = X509Certificate::from_der(ca.der()) else {
+        return false;
+    };
+    let constraints = parsed.name_constraints().ok().flatten();
+    let mut permitted = constraints.iter().flat_map(|found| found.value.permitted_subtrees.iter().flatten());
+    permitted.any(|subtree| matches!(subtree.base, GeneralName::DirectoryName(_)))
 }
 
 /// The trust domain in the URI SAN of a CA. An operator's CA may have none.

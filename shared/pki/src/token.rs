@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::text;
 
+mod certificates;
 mod claims;
 mod key;
 pub mod ledger;
@@ -29,6 +30,7 @@ mod summary;
 mod tests;
 mod verifier;
 
+pub use certificates::TokenDigest;
 pub use claims::{DataplaneClaims, TokenClaims, UserClaims, ZoneClaims};
 pub use key::{SigningKey, TokenKeyError, VerifyingKey};
 pub use stored::{KeysAndRevocations, TokenSecretFamily};
@@ -465,15 +467,23 @@ pub enum SigningKeyMarker {
 }
 
 impl SigningKeyMarker {
-    fn entry(self, key: &VerifyingKey) -> String {
+    fn prefix(self) -> &'static str {
         match self {
-            Self::Leaked => format!("leaked-key:{}", key.fingerprint()),
-            Self::Removed => format!("removed-key:{}", key.fingerprint()),
+            Self::Leaked => "leaked-key:",
+            Self::Removed => "removed-key:",
         }
+    }
+
+    fn entry(self, key: &VerifyingKey) -> String {
+        format!("{}{}", self.prefix(), key.fingerprint())
+    }
+
+    fn is_entry(entry: &str) -> bool {
+        [Self::Leaked, Self::Removed].iter().any(|mark| entry.starts_with(mark.prefix()))
     }
 }
 
-/// Ids of revoked tokens, and marks of keys.
+/// Ids of revoked tokens, the identities that those tokens have got, and marks of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocations(BTreeSet<String>);
 

@@ -220,6 +220,9 @@ fn plan_with(
     gateway::build(&mut builder);
     outbound::build(&mut builder, chosen);
     builder.observe();
+    if let Some(revoked) = &mesh.revoked {
+        encode::revocation::refuse(revoked, &mut builder.plan);
+    }
     builder.plan.patches = policy::proxy_patch::of(&matched);
     let patched = policy::proxy_patch::listeners(&builder.plan);
     builder.plan.whole_listeners.extend(patched);

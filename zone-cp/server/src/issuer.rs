@@ -15,7 +15,7 @@ use rand::RngExt;
 use time::OffsetDateTime;
 use tracing::info;
 use ursa_model::kuma_tags;
-use ursa_pki::{CertificateAuthority, SpiffeId, ca::MAX_RENEW_JITTER, trust::CertFingerprint};
+use ursa_pki::{CertificateAuthority, SpiffeId, ca::MAX_RENEW_JITTER, token::TokenDigest, trust::CertFingerprint};
 use ursa_policy::identity::tags_of;
 use ursa_zone_world::{
     authority::CaState,
@@ -40,6 +40,8 @@ struct Basis {
     spiffe_id: SpiffeId,
     /// The other services and the tags, in a certificate of Kuma 2's form.
     further_uris: Vec<String>,
+    /// The proxy's token. Called proxies refuse the certificate once that token is revoked.
+    token: Option<TokenDigest>,
     ca: CertFingerprint,
     expiry: Duration,
 }
@@ -162,7 +164,12 @@ impl CertificateIssuer {
                 return self.renew_at(proxy, change_over);
             }
         }
-        match issue(&basis, &ca, now) {
+        // The root above the CA may be only in a MeshTrust.
+        let bundle = world
+            .mesh(&proxy.mesh)
+            .and_then(|mesh| mesh.trusted.bundles.get(basis.spiffe_id.trust_domain().as_str()));
+        let is_constrained = bundle.is_some_and(|bundle| bundle.certificates().iter().any(ursa_pki::ca::constrains_subjects));
+        match issue(&basis, basis.token.filter(|_| !is_constrained), &ca, now) {
             Ok(entry) => {
                 info!(%proxy, spiffe_id = %basis.spiffe_id, serial = %entry.svid.serial, renew_at = %entry.renew_at, "certificate issued");
                 self.set(proxy, Some(entry));
@@ -258,6 +265,7 @@ fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> 
                     .map(|tags| kuma_tags::further_uris(tags, spiffe_id.trust_domain().as_str(), world.zone.as_str()))
                     .unwrap_or_default(),
                 spiffe_id,
+                token: world.stream(proxy).and_then(|stream| stream.new.token),
                 ca: ca.fingerprint(),
                 expiry: chosen.spec.certificate_lifetime(),
             },
@@ -270,8 +278,8 @@ fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> 
     }
 }
 
-fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
-    let svid = ca.issue_with_uris(&basis.spiffe_id, &basis.further_uris, basis.expiry, now)?;
+fn issue(basis: &Basis, token: Option<TokenDigest>, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
+    let svid = ca.issue_for(&basis.spiffe_id, &basis.further_uris, token, basis.expiry, now)?;
     let jitter: f64 = rand::rng().random_range(-MAX_RENEW_JITTER..MAX_RENEW_JITTER);
     // Use the configured lifetime. A certificate that ends early, with its CA, gains nothing from more frequent renewals.
     let full_end = now.saturating_add(basis.expiry.try_into().unwrap_or(time::Duration::MAX));

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
+use ursa_pki::token::Revocations;
 use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_xds::{
     guards::{GuardVersions, RestrictedFilterChains},
@@ -88,4 +89,29 @@ fn egress_closes_only_the_external_service_that_loses_a_caller() {
         let deny = |zone: &mut ZoneFixture| permit(zone, "deny", json!({"deny": [entry]}));
         assert_eq!(narrowed(&mut zone, "zone-egress", deny), [index]);
     }
+}
+
+#[test]
+fn revocation_closes_only_the_ports_that_admit_the_identity_of_the_token() {
+    let (mut zone, mut list) = (east(&DemoAddresses::default()), Revocations::new());
+    permit(&mut zone, "allow", json!({"allow": [exactly("a"), exactly("b")]}));
+    // `None` is an id that an older release or an editor has added. An empty list stands for any identity.
+    for (id, workloads, closed) in [
+        ("1", None, &[][..]),
+        ("2", Some(&["stranger"][..]), &[]),
+        ("3", Some(&["a"]), &[0]),
+        ("3", Some(&["a"]), &[]),
+        ("4", Some(&["a"]), &[0]),
+        ("5", Some(&[]), &[0]),
+    ] {
+        list.extend(&Revocations::parse(id));
+        if let Some(workloads) = workloads {
+            list.add_identities(id, &workloads.iter().map(|workload| format!("/workload/{workload}")).collect());
+        }
+        let revoke = |zone: &mut ZoneFixture| zone.put_secret("dataplane-token-revocations-default", &list.to_text());
+        assert_eq!(narrowed(&mut zone, "backend-1", revoke), closed, "token {id}");
+    }
+    let widen = |zone: &mut ZoneFixture| permit(zone, "more", json!({"allow": [exactly("stranger")]}));
+    assert_eq!(narrowed(&mut zone, "backend-1", widen), [0; 0]);
+    assert_eq!(narrowed(&mut zone, "backend-1", |zone| zone.put_trust("north")), [0; 0]);
 }

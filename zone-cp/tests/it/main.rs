@@ -56,6 +56,7 @@ mod envoy_questions;
 mod envoy_quotas;
 mod envoy_refusals;
 mod envoy_retries;
+mod envoy_revocation;
 mod envoy_services;
 mod envoy_spellings;
 mod envoy_tokens;

@@ -20,6 +20,7 @@ pub mod pods;
 pub mod proxy;
 pub mod ranges;
 pub mod reads;
+pub mod revoked;
 pub mod services;
 pub mod trusted;
 pub mod world;

@@ -154,6 +154,8 @@ pub struct NewProxyStream {
     pub peer: SidecarProcessIdentity,
     /// The public address, if the proxy is a zone ingress.
     pub advertised: Option<AdvertisedAddress>,
+    /// The token with which the proxy has opened the stream, for its certificate. `None` if the zone requires no tokens.
+    pub token: Option<ursa_pki::token::TokenDigest>,
     /// The workload that the proxy's token is bound to. `None` if the token is valid for any workload.
     pub workload: Option<Arc<str>>,
     /// The keys and values of the labels that the proxy's token allows. `None` if all labels count, as for a Pod.

@@ -28,6 +28,7 @@ use crate::{
     identity,
     proxy::{ProxyId, ProxyStream, ProxyStreams, SvidsByProxy},
     ranges::VirtualIpRanges,
+    revoked::RevokedCertificates,
 };
 
 mod credentials;
@@ -171,7 +172,13 @@ impl ZoneSnapshot {
                 )
             };
             let has_same_labels = |old: &MeshSnapshot| settings_of(old) == settings && old.is_on_demand == is_on_demand;
-            let has_same_inputs = |old: &MeshSnapshot| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
+            let is_touched = |touched: Option<&Touched>, kind| touched.is_none_or(|touched| touched.contains_key(&kind));
+            let revoked = match old.filter(|_| !is_touched(of_mesh, Kind::Secret) && !is_touched(of_none, Kind::GlobalSecret)) {
+                Some(old) => old.revoked.clone(),
+                None => RevokedCertificates::of(view, &name).map(Arc::new),
+            };
+            let has_same_inputs =
+                |old: &MeshSnapshot| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains) && old.revoked == revoked;
             let next = match (old, of_mesh) {
                 (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && has_same_inputs(old) => old.clone(),
                 _ => {
@@ -192,6 +199,10 @@ impl ZoneSnapshot {
                         found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {
+                        found.topics.insert(ConfigDependencyKey::Everything);
+                    }
+                    if next.revoked != revoked {
+                        next.revoked = revoked;
                         found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);

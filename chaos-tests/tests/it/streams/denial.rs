@@ -1,4 +1,5 @@
-//! `ursactl deny` against callers that hold a WebSocket, a gRPC stream and a TCP session, from the backend's zone and from another one.
+//! `ursactl deny` and `ursactl token revoke` against callers that hold a WebSocket, a gRPC stream and a TCP session, from the backend's zone
+//! and from another one.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use ursa_test_kit::workloads::{CallSpec, ObservedCall, PeriodicCallsHandle, Work
 
 use super::held::{self, GRPC, LongLivedStreams, TCP, WEBSOCKET};
 use super::policies;
+use crate::outages::verdicts::items;
 
 const ALL_PORTS: [u16; 3] = [WEBSOCKET, GRPC, TCP];
 const PERIOD: Duration = Duration::from_millis(200);
@@ -209,12 +211,8 @@ async fn restart_sidecars(clouds: &mut TestMesh, instances: &[Instance]) {
     clouds.start_backend_sidecar("west", 1).await.unwrap();
 }
 
-#[tokio::test]
-async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
-    let data = tempfile::tempdir().unwrap();
-    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
-        return;
-    };
+/// Starts two zones with the backend and all its callers. The second value keeps the backend's servers running.
+async fn start(mut clouds: TestMesh) -> (TestMesh, impl Sized) {
     clouds.proxy_environment.push(("KUMA_DATAPLANE_DRAIN_TIME", "3s".into()));
     clouds.start_global(port::KDS).await.unwrap();
     clouds.node(1).unwrap().put(identity()).await.unwrap();
@@ -222,13 +220,59 @@ async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
         clouds.start_zone(zone, port::KDS, &[]).await.unwrap();
     }
     let mut servers = clouds.start_backend(1).await.unwrap();
-    let _web = held::replace_web_server(&clouds, &mut servers[0]).await;
+    let web = held::replace_web_server(&clouds, &mut servers[0]).await;
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
-    let (first, stores) = ([DENIED, ALLOWED].concat(), [&DENIED[..], &[LATE]].concat());
-    for instance in &first {
+    for instance in [DENIED, ALLOWED].concat() {
         instance.start(&mut clouds).await;
     }
     start_pipeline(&clouds).await;
+    (clouds, (servers, web))
+}
+
+#[tokio::test]
+async fn revoked_proxy_loses_its_streams_and_its_workload_goes_on() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(clouds) = crate::clouds::clouds(&data, 1) else { return };
+    let (mut clouds, _servers) = start(clouds).await;
+    let [revoked, sibling] = DENIED;
+    let streams = open(&clouds, &DENIED, Vec::new()).await;
+    let plain = sibling
+        .call_steadily(&clouds, &[WorkloadProtocol::Http1, WorkloadProtocol::Grpc])
+        .await;
+
+    let tokens = clouds.node(1).unwrap().get("/tokens").await.unwrap();
+    let is_used = |token: &&Value| token["usedBy"]["names"][0] == "store-east in east";
+    let id = items(&tokens, "items").iter().find(is_used).unwrap()["id"].as_str().unwrap();
+    let (_, notes) = ursactl(&clouds, &format!("token revoke {id}")).await;
+    assert!(
+        notes.contains("/workload/store may call") && !notes.contains("ursactl deny"),
+        "{notes}"
+    );
+    revoked.is_refused(&clouds).await;
+    let attempts = revoked.call_steadily(&clouds, &PORTS.map(|port| port.1)).await;
+    wait::for_state("its streams end", async || streams[0].1.closed().await, |ended| *ended == ALL_PORTS).await;
+    expect_outcomes(plain, true).await;
+
+    for zone in ["east", "west"] {
+        clouds.signal(zone, Signal::SIGTERM).unwrap().wait().await.unwrap();
+        clouds.start_zone(zone, port::KDS, &[]).await.unwrap();
+    }
+    restart_sidecars(&mut clouds, &[]).await;
+    sibling.gets_in(&clouds).await;
+    revoked.is_refused(&clouds).await;
+    expect_outcomes(attempts, false).await;
+
+    // The sidecar starts with a new token.
+    restart_sidecars(&mut clouds, &[revoked]).await;
+    revoked.gets_in(&clouds).await;
+}
+
+#[tokio::test]
+async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(clouds) = crate::clouds::clouds(&data, 1) else { return };
+    let (mut clouds, _servers) = start(clouds).await;
+    let (first, stores) = ([DENIED, ALLOWED].concat(), [&DENIED[..], &[LATE]].concat());
 
     let streams = open(&clouds, &first, Vec::new()).await;
     deny_during_streams(&clouds, "deny store backend", &streams).await;

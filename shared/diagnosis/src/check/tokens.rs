@@ -25,6 +25,7 @@ pub fn describe(token: &str) -> Option<TokenInfo> {
             TokenHolderKind::Dataplane => TokenKind::Dataplane,
         },
         holder: summary.holder,
+        workload: summary.workload,
         mesh: summary.mesh,
         groups: summary.groups,
         zones: summary.tags.get(ursa_model::labels::ZONE).cloned().unwrap_or_default(),

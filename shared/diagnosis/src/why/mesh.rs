@@ -210,6 +210,13 @@ impl<'a> MeshDiagnosisState<'a> {
         ids
     }
 
+    /// Whether the best MeshIdentity of a proxy takes its certificates from SPIRE.
+    pub(super) fn has_spire_identity(&self, proxy: &ParsedResource<Dataplane>) -> bool {
+        let zone = self.zone(&proxy.resource);
+        let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
+        identity::selecting(of_zone, proxy).first().is_some_and(|best| best.spec.is_spire())
+    }
+
     pub(super) fn security(&self, proxy: &ParsedResource<Dataplane>) -> Security {
         let zone = self.zone(&proxy.resource);
         // Skip identities that were created in other zones. A global control plane stores the identities of all zones.

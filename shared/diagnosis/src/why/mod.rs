@@ -53,7 +53,7 @@ mod zones;
 pub use answer::{ExplanationBody, PredictedCallOutcome};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
-pub use cut_off::after_revocation;
+pub use cut_off::{RevocationEffect, after_key_removal, after_revocation};
 pub(crate) use follow::is_let_in;
 pub use mesh::MeshDiagnosisState;
 pub(crate) use outside::has_address;

@@ -319,3 +319,29 @@ proptest! {
         prop_assert!(life == 0 || (0.13..0.2).contains(&part), "{part}");
     }
 }
+
+#[test]
+fn subject_names_the_token_unless_a_ca_constrains_subjects() {
+    let token = TokenDigest::of("id");
+    let subject = |ca: &CertificateAuthority| {
+        let leaf = der(&ca.issue_for(&frontend(), &[], Some(token), DAY, now()).unwrap().cert_chain_pem);
+        X509Certificate::from_der(&leaf).unwrap().1.subject().to_string()
+    };
+    assert_eq!(subject(&new_ca(KeyType::EcP256)), token.subject());
+
+    let mut company = DistinguishedName::new();
+    company.push(DnType::OrganizationName, "Company");
+    for (permitted, expected) in [
+        (rcgen::GeneralSubtree::DnsName("example.org".into()), token.subject()),
+        (rcgen::GeneralSubtree::DirectoryName(company), String::new()),
+    ] {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.name_constraints = Some(rcgen::NameConstraints {
+            permitted_subtrees: vec![permitted],
+            excluded_subtrees: Vec::new(),
+        });
+        let ca = CertificateAuthority::load(params.self_signed(&key).unwrap().pem(), key.serialize_pem()).unwrap();
+        assert_eq!(subject(&ca), expected);
+    }
+}

@@ -6,8 +6,10 @@ use super::{Revocations, SigningKey, SigningKeyMarker, TokenHolderKind, TokenKey
 
 /// Prefix of the names of GlobalSecrets that sign zone tokens.
 pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
+/// Name prefix of a zone's own Secret whose usual name belongs to the global control plane, such as a signing key or a revocation list.
+pub const KEPT_PREFIX: &str = "made-in-zone-";
 /// Longest id of a token in a list of revocations. The ids of Ursa and Kuma are UUIDs of 36 characters.
-const MAX_ID_BYTES: usize = 256;
+pub(super) const MAX_ID_BYTES: usize = 256;
 
 /// A family of secrets: the signing keys and the revocation list for one kind of token. For dataplane tokens they are Secrets of the mesh.
 /// For other tokens they are GlobalSecrets.
@@ -141,6 +143,11 @@ impl TokenSecretFamily {
     /// Returns the name of the secret that lists the revoked tokens.
     pub fn revocations(&self) -> &str {
         &self.revocations
+    }
+
+    /// Whether the secret called `name` lists the revoked tokens, for all zones or for one.
+    pub fn is_revocation_list(&self, name: &str) -> bool {
+        name.strip_prefix(KEPT_PREFIX).unwrap_or(name) == self.revocations
     }
 
     /// Returns whether the secret called `name` holds a signing key or the revocation list, or is misnamed. Returns `None` if the name is

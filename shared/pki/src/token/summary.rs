@@ -14,6 +14,8 @@ pub struct TokenSummary {
     pub kind: TokenHolderKind,
     /// The name of the user or zone. For a proxy, its name or else its workload; empty if the token is for any proxy.
     pub holder: String,
+    /// The workload that a proxy's token names, or an empty text.
+    pub workload: String,
     /// The mesh of a proxy's token.
     pub mesh: String,
     /// The groups of a user's token.
@@ -30,12 +32,12 @@ impl TokenSummary {
     pub fn of(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1).filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
         let claims = LowercaseClaims::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
-        let mut tags = BTreeMap::new();
+        let (mut tags, mut workload) = (BTreeMap::new(), String::new());
         let (kind, holder, mesh, groups) = if let Ok(zone) = ZoneClaims::from_claims(&claims) {
             (TokenHolderKind::Zone, zone.zone, String::new(), Vec::new())
         } else if let Ok(proxy) = DataplaneClaims::from_claims(&claims) {
-            let holder = if proxy.name.is_empty() { proxy.workload } else { proxy.name };
-            tags = proxy.tags;
+            (tags, workload) = (proxy.tags, proxy.workload);
+            let holder = if proxy.name.is_empty() { workload.clone() } else { proxy.name };
             (TokenHolderKind::Dataplane, holder, proxy.mesh, Vec::new())
         } else {
             let user = UserClaims::from_claims(&claims).ok()?;
@@ -45,6 +47,7 @@ impl TokenSummary {
             id: claims.value("jti").ok()?,
             kind,
             holder,
+            workload,
             mesh,
             groups,
             tags,

@@ -12,9 +12,9 @@ use ursa_backend::{bootstrap, defaults, keys, revocations};
 use ursa_diagnosis::{
     check::tokens::describe,
     listed,
-    why::{self, MeshDiagnosisState},
+    why::{self, MeshDiagnosisState, RevocationEffect},
 };
-use ursa_model::{Kind, ResourceKey, ResourceOrigin, Timestamp, labels::K8S_NAMESPACE};
+use ursa_model::{Kind, ResourceKey, ResourceOrigin, Timestamp};
 use ursa_pki::token::{self, Revocations, SigningKey, SigningKeyMarker, UserClaims, VerifyingKey, stored::TokenSecretPurpose};
 use ursa_runtime::error::ErrorChain;
 use ursa_state::{ApplyOutcome, ResourceCatalog, WriteOp, records::StoredRecord};
@@ -35,7 +35,7 @@ const INVALID: &str = "Invalid request";
 
 pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Access", query: [WAIT]]
-        /// Revoke a token, and disconnect the zone or the proxies that use it
+        /// Revoke a token and its certificates, and disconnect the zone or the proxies that use it
         POST "/tokens/revoke" => revoke, Admin("the revocation of tokens"), example: r#"{"id": "0e7a1c52-9d3b-4f0e-8a11-3c5d7e9f1b24", "kind": "user"}"#;
         /// Add a key that signs tokens, or remove the old keys
         POST "/tokens/rotate-key" => rotate, Admin("the signing keys of tokens"), example: r#"{"kind": "dataplane", "mesh": "default"}"#;
@@ -145,7 +145,7 @@ fn descendants<'a>(all: &'a [TokenInfo], user: &'a TokenInfo) -> Vec<&'a TokenIn
 }
 
 /// Returns the operations that add tokens to their revocation lists.
-fn add_to_lists(call: &RequestContext, tokens: &[&TokenInfo]) -> Result<Vec<WriteOp>, Error> {
+fn add_to_lists(call: &RequestContext, tokens: &[&TokenInfo], effects: &BTreeMap<String, RevocationEffect>) -> Result<Vec<WriteOp>, Error> {
     let (site, mut lists) = (&call.api().site, BTreeMap::new());
     for TokenInfo { id, kind, mesh, .. } in tokens {
         let prefix = if *kind == TokenKind::Dataplane && site.is_federated() {
@@ -156,6 +156,9 @@ fn add_to_lists(call: &RequestContext, tokens: &[&TokenInfo]) -> Result<Vec<Writ
         let key = secret_key(mesh, &format!("{prefix}{}", family(*kind, mesh).revocations()))?;
         let list = lists.entry(key).or_insert_with_key(|key| revocations::list(&call.catalog, key));
         list.extend(&Revocations::parse(id));
+        if let Some(effect) = effects.get(id) {
+            list.add_identities(id, &effect.paths);
+        }
     }
     let mut ops = Vec::new();
     for (key, list) in lists {
@@ -210,26 +213,46 @@ fn find(
     }
 }
 
-/// Returns the warning that proxies go on calling after their tokens have ended. `holders` has workloads, and proxies as `NAME` or `NAME in ZONE`.
-async fn remaining_calls(call: &RequestContext, mesh: &str, holders: BTreeSet<String>) -> Result<String, Error> {
+/// Runs a diagnosis of a mesh and its lost proxies, outside of the async threads.
+async fn diagnose<T: Send + 'static>(
+    call: &RequestContext,
+    mesh: &str,
+    diagnosis: impl FnOnce(&MeshDiagnosisState<'_>) -> T + Send + 'static,
+) -> Result<T, Error> {
     let lost = lost::find(&*call.api().backend, &call.catalog, mesh).await.unwrap_or_default();
-    let (catalog, mesh, here) = (
-        call.catalog.clone(),
-        mesh.to_owned(),
-        call.api().site.zone_name().map(str::to_owned),
-    );
-    let warning = tokio::task::spawn_blocking(move || {
-        let state = MeshDiagnosisState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost);
-        why::after_revocation(&state, |proxy| {
-            let namespace = proxy.label(K8S_NAMESPACE).map(|namespace| format!(".{namespace}"));
-            let name = format!("{}{}", proxy.display_name(), namespace.unwrap_or_default());
-            let in_zone = format!("{name} in {}", proxy.zone().unwrap_or_default());
-            [&name, &in_zone, proxy.workload()]
-                .iter()
-                .any(|name| !name.is_empty() && holders.contains(*name))
-        })
-    });
-    warning.await.map_err(failed)
+    let (catalog, mesh) = (call.catalog.clone(), mesh.to_owned());
+    let here = call.api().site.zone_name().map(str::to_owned);
+    let run = move || diagnosis(&MeshDiagnosisState::new(&catalog, &mesh, here.as_deref(), Timestamp::now()).with_lost(&lost));
+    tokio::task::spawn_blocking(run).await.map_err(failed)
+}
+
+/// Returns what the revocation does for each proxy's token among `tokens`, by its id.
+async fn effects(call: &RequestContext, tokens: &[&TokenInfo]) -> Result<BTreeMap<String, RevocationEffect>, Error> {
+    let (mut by_mesh, mut all) = (BTreeMap::<&str, Vec<TokenInfo>>::new(), BTreeMap::new());
+    for token in tokens.iter().filter(|token| token.kind == TokenKind::Dataplane) {
+        by_mesh.entry(&token.mesh).or_default().push((*token).clone());
+    }
+    for (mesh, tokens) in by_mesh {
+        let of_mesh = diagnose(call, mesh, move |state| {
+            Vec::from_iter(tokens.iter().map(|token| (token.id.clone(), why::after_revocation(state, token))))
+        });
+        all.extend(of_mesh.await?);
+    }
+    Ok(all)
+}
+
+/// Returns the sentences that say what happens to the calls of revoked proxies.
+fn describe_effects(effects: &BTreeMap<String, RevocationEffect>) -> String {
+    let ports = match effects.values().any(|effect| effect.paths.is_empty()) {
+        true => "every port with mutual TLS, because the token's identity is not known".to_owned(),
+        false => format!(
+            "the ports that {} may call",
+            listed(BTreeSet::from_iter(effects.values().flat_map(|effect| &effect.paths)))
+        ),
+    };
+    format!(
+        " Called proxies refuse its certificates. Within the drain time (30 s by default), the open connections of all callers close at {ports}."
+    )
 }
 
 async fn revoke(call: RequestContext, body: TypedBody<RevocationRequest>) -> HandlerResult<TokenChange> {
@@ -291,20 +314,15 @@ async fn revoke(call: RequestContext, body: TypedBody<RevocationRequest>) -> Han
     if *kind == TokenKind::Dataplane && site.is_federated() {
         change
             .warnings
-            .push("other zones still accept the token: revoke it at the global control plane too".to_owned());
+            .push("other zones still accept the token and its certificates: revoke it at the global control plane too".to_owned());
     }
-    let meshes = BTreeSet::from_iter(
-        ended
-            .iter()
-            .filter(|one| one.kind == TokenKind::Dataplane)
-            .map(|one| one.mesh.as_str()),
-    );
-    for mesh in meshes {
-        let tokens = ended.iter().filter(|one| one.kind == TokenKind::Dataplane && one.mesh == mesh);
-        let holders = tokens.flat_map(|one| one.used_by.names.iter().chain([&one.holder])).cloned();
-        change.warnings.push(remaining_calls(&call, mesh, holders.collect()).await?);
+    let effects = effects(&call, &ended).await?;
+    if !effects.is_empty() {
+        change.done += &describe_effects(&effects);
     }
-    let mut ops = add_to_lists(&call, &ended)?;
+    let warnings = BTreeSet::from_iter(effects.values().filter_map(|effect| effect.warning.clone()));
+    change.warnings.extend(warnings);
+    let mut ops = add_to_lists(&call, &ended, &effects)?;
     if administrator(&call).is_some_and(|stored| ends_user(&stored.id)) {
         ops.push(new_administrator(&call, newest_user_key(&call).await?, &mut change).await?);
     }
@@ -423,7 +441,7 @@ async fn rotate(call: RequestContext, body: TypedBody<KeyRotation>) -> HandlerRe
         ops.extend(old.into_iter().map(|(_, key)| WriteOp::delete(key)));
     }
     if *kind == TokenKind::Dataplane && *step == KeyRotationStep::RevokeOld {
-        change.warnings.push(remaining_calls(&call, mesh, BTreeSet::new()).await?);
+        change.warnings.push(diagnose(&call, mesh, why::after_key_removal).await?);
     }
     zone_keys::complete(&call, &request, &mut ops, &mut change);
     if *kind == TokenKind::User && *step != KeyRotationStep::Begin {

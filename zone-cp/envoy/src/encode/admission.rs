@@ -24,9 +24,10 @@ pub(super) fn of_permissions(permissions: &RbacPlan, trusted: &[String]) -> Admi
         };
         domains.below(&caller.id).filter(|_| caller.is_prefix).map(whole_domain).collect()
     };
+    let allowed = callers(&permissions.allow).flat_map(trusted_part).collect();
     AdmittedCallers {
-        allowed: callers(&permissions.allow).flat_map(trusted_part).collect(),
-        denied: denied(permissions, trusted),
+        denied: denied(permissions, &allowed, trusted),
+        allowed,
         tolerated: CallerSet::default(),
     }
 }
@@ -46,7 +47,7 @@ pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> Admit
 }
 
 /// Returns the denied callers. A denial for all zones counts once for each trust domain.
-fn denied(permissions: &RbacPlan, trusted: &[String]) -> CallerSet {
+fn denied(permissions: &RbacPlan, allowed: &CallerSet, trusted: &[String]) -> CallerSet {
     let in_each_domain = |caller: CallerMatcher| match caller.id.strip_prefix(ANY_DOMAIN) {
         None => vec![caller],
         Some(path) => Vec::from_iter(trusted.iter().map(|domain| CallerMatcher {
@@ -54,7 +55,8 @@ fn denied(permissions: &RbacPlan, trusted: &[String]) -> CallerSet {
             ..caller.clone()
         })),
     };
-    callers(&permissions.deny).flat_map(in_each_domain).collect()
+    let revoked = super::revocation::denials(permissions, allowed, trusted);
+    callers(&permissions.deny).flat_map(in_each_domain).chain(revoked).collect()
 }
 
 fn callers(lists: &[RbacRule]) -> impl Iterator<Item = CallerMatcher> {

@@ -88,7 +88,8 @@ pub(crate) fn expression(permissions: &RbacPlan, cluster: &str) -> String {
 /// Returns the [`expression`] of a TCP proxy, or `None` if the proxy does not check permissions at the handshake.
 pub(super) fn choice(tcp: &TcpProxy) -> Option<String> {
     let permissions = tcp.permissions.as_ref().filter(|_| tcp.decides_at_handshake)?;
-    Some(expression(permissions, &tcp.targets.first()?.cluster))
+    let of_permissions = expression(permissions, &tcp.targets.first()?.cluster);
+    Some(super::revocation::before_expression(permissions, of_permissions))
 }
 
 /// Builds the filter that chooses the cluster by an [`expression`].

@@ -48,6 +48,7 @@ mod renewal;
 pub(crate) mod request_patterns;
 mod retry_budget;
 mod retry_marks;
+pub(crate) mod revocation;
 mod route;
 mod secret;
 pub(crate) mod tables;

@@ -147,7 +147,7 @@ fn decisions(permissions: &RbacPlan, shadow_deny: &[RbacRule], otherwise: Verdic
             }))
         })
     });
-    matcher(unclear.into_iter().chain(lists).collect(), otherwise)
+    super::revocation::before_matcher(permissions, matcher(unclear.into_iter().chain(lists).collect(), otherwise))
 }
 
 fn matcher(matchers: Vec<FieldMatcher>, otherwise: Verdict) -> Matcher {
@@ -166,7 +166,7 @@ fn header(name: &str, regex: String) -> Predicate {
     single("envoy.matching.inputs.request_headers", pack_any(input), pattern)
 }
 
-fn action(name: &str, verdict: Verdict) -> OnMatch {
+pub(super) fn action(name: &str, verdict: Verdict) -> OnMatch {
     let action = message!(ActionMessage {
         name: name.into(),
         action: verdict.into(),

@@ -1,7 +1,10 @@
 //! The lists of callers that an inbound allows and denies.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
+use ursa_zone_world::revoked::RevokedCertificates;
 
 /// One list of callers that a MeshTrafficPermission rule allows or denies. A caller is in the list if it satisfies all fields of at least
 /// one entry in `matches`.
@@ -23,6 +26,9 @@ pub struct RbacPlan {
     /// The `allowWithShadowDeny` lists. Envoy's RBAC shadow matcher reports these callers as denied, but does not block them. If empty, no
     /// shadow matcher is configured.
     pub shadow_deny: Vec<RbacRule>,
+    /// The certificates that are denied before any list is tried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revoked: Option<Arc<RevokedCertificates>>,
 }
 
 /// The forms of request that a proxy refuses before its guards run, because the application would get another request than the guards saw.

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};
 use tracing::{Instrument, info_span, warn};
 use ursa_model::{Kind, ResourceKey, Timestamp, labels, relay};
+use ursa_pki::token::{TokenDigest, TokenSummary};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::{
     lease, serve,
@@ -36,6 +37,7 @@ use super::{
     binding,
     insight::InsightRecorder,
     metadata,
+    token_uses::without_scheme,
 };
 use crate::{connections::ProxyRegistry, hold::RecoveryConfigFreeze, metrics::XdsMetrics, traffic::TrafficCollector};
 
@@ -274,6 +276,7 @@ impl AdsServer {
             },
             advertised: None,
             workload: registered.labels.get(labels::WORKLOAD).map(|w| w.as_str().into()),
+            token: None,
             bound_labels: None,
             warm: !first.initial_resource_versions.is_empty(),
             given: meta.dataplane.take().map(|_| SubmittedDataplaneSpec::new(&registered.canonical)),
@@ -299,6 +302,9 @@ impl AdsServer {
             if new.given.is_none() {
                 binding::check_stored_role(&view, &claims, &registered, self.registrar.in_pods).map_err(refuse)?;
             }
+            // Without the id, a revocation would miss the proxy's certificates.
+            let id = token.map(without_scheme).and_then(TokenSummary::of).map(|token| token.id);
+            new.token = Some(TokenDigest::of(&id.ok_or(ProxyAuthError::NoToken).map_err(refuse)?));
             new.bound_labels = binding::bound_labels(&claims, &registered.labels, self.registrar.in_pods);
             new.workload = Some(claims.workload.as_str()).filter(|w| !w.is_empty()).map(Into::into);
             if meta.advertised.is_some() && !auth::may_advertise(&claims) {

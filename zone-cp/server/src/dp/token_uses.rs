@@ -28,7 +28,7 @@ struct Use {
     newest: TokenInfo,
 }
 
-fn without_scheme(token: &str) -> &str {
+pub(super) fn without_scheme(token: &str) -> &str {
     token.strip_prefix("Bearer ").unwrap_or(token).trim()
 }
 

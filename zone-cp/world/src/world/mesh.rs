@@ -33,6 +33,7 @@ use crate::{
     external_sources::{FileOrEnvContents, IdTokens, JwksByUrl},
     pods::PodIndex,
     ranges::CidrRange,
+    revoked::RevokedCertificates,
     trusted::MeshTrustRoots,
 };
 
@@ -84,6 +85,8 @@ pub struct MeshSnapshot {
     pub hostnames: RedBlackTreeMapSync<String, String>,
     /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: Arc<MeshTrustRoots>,
+    /// The certificates of the revoked tokens, if there are any.
+    pub revoked: Option<Arc<RevokedCertificates>>,
     /// The virtual IPs and hostnames of the destinations.
     pub directory: VipDirectory,
     /// The ranges that hold the cluster IPs and Pod addresses of the destinations.

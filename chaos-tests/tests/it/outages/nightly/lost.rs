@@ -32,7 +32,7 @@ async fn wait_for_all_fails_for_an_affected_lost_proxy_until_it_is_forgotten() {
         &mesh,
         &format!("token revoke {}", token["id"].as_str().unwrap()),
         true,
-        "`ursactl deny shop`",
+        "refuse its certificates",
     )
     .await;
     let running = async || mesh.global().get("/_in-effect").await.unwrap();

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     LostProxy,
     unreached::{self, PropagationCheckScope},
-    why::{MeshDiagnosisState, PredictedCallOutcome, after_revocation},
+    why::{MeshDiagnosisState, PredictedCallOutcome, after_key_removal, after_revocation},
 };
 
 fn works(mesh: &Mesh, caller: &str) -> bool {
@@ -185,19 +185,34 @@ fn disconnected_caller_with_a_valid_certificate_may_still_call() {
 }
 
 #[test]
-fn revocation_names_the_expiry_and_the_command_that_stops_the_calls() {
+fn revocation_names_the_identities_of_the_token_and_warns_without_a_certificate() {
     let mut mesh = Mesh::new();
-    let warning = |mesh: &Mesh, holder: &str| {
-        after_revocation(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), |proxy| {
-            proxy.workload() == holder
-        })
+    let effect = |mesh: &Mesh, holder: &str, workload: &str| {
+        let token = ursa_api::tokens::TokenInfo {
+            holder: holder.into(),
+            workload: workload.into(),
+            ..Default::default()
+        };
+        after_revocation(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), &token)
     };
-    let known = warning(&mesh, "frontend");
-    assert!(known.contains("2036-12-01") && known.contains("`ursactl deny frontend`"), "{known}");
-    let (unknown, bound) = (warning(&mesh, "job"), Timestamp(NOW.0 + 24 * 3_600_000 + 60_000).rfc3339());
-    assert!(unknown.contains(&bound) && unknown.contains("--not-running"), "{unknown}");
+    for (holder, workload, paths) in [
+        ("frontend", "frontend", &["/workload/frontend"][..]),
+        ("gone-1", "frontend", &["/workload/frontend"]),
+        ("job-1", "job", &["/workload/job"]),
+        ("job-1.shop", "job", &[]),
+        ("job-1", "", &[]),
+        ("", "", &[]),
+    ] {
+        assert_eq!(Vec::from_iter(effect(&mesh, holder, workload).paths), paths, "{holder}, {workload}");
+    }
+    let bound = Timestamp(NOW.0 + 24 * 3_600_000 + 60_000).rfc3339();
+    assert!(after_key_removal(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW)).contains(&bound));
     mesh.delete(Kind::MeshIdentity, "identity");
-    assert!(warning(&mesh, "frontend").contains("as long as it runs"));
+    let warning = effect(&mesh, "job", "job").warning.unwrap();
+    assert!(
+        warning.contains("as long as it runs") && warning.contains("--not-running"),
+        "{warning}"
+    );
 }
 
 #[test]
