@@ -6,6 +6,7 @@
 mod api;
 pub(super) mod desired;
 mod in_effect;
+mod known;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -37,10 +38,12 @@ use ursa_state::events::{EventReason, EventRecorder, EventSubject, NewEvent};
 use self::{
     api::{Failure, GlobalConnection},
     desired::Desired,
+    known::KnownObjects,
     plan::{Action, Objects, Plan},
 };
 use super::{
     config::GlobalApi,
+    mirror::STATE,
     objects::{self, Installation},
     progress::{Progress, Submission, has_settled},
     user_objects::UserObjects,
@@ -202,10 +205,19 @@ impl Publisher {
         let misspelt = misspelt.iter().filter_map(|(kind, object)| desired::key(*kind, object).ok());
         objects.invalid.extend(misspelt);
         add_unowned(&mut connection, &objects, &mut global).await?;
+        let maps = Api::namespaced(self.client.clone(), &self.place.namespace);
+        // Read the record after the objects. If etcd is restored in between, only the record then lacks something.
+        let recorded = KnownObjects::read(&maps).await.map_err(unreadable)?;
+        objects.known = recorded.next(&objects, &global);
         let mut plan = plan::plan(&self.place.zone, &objects, &global);
         let has_lease = self.lease.as_ref().is_none_or(|lease| !lease.borrow().has_passed());
         if !has_lease || plan.action.is_some() && self.user_objects.borrow().global_changes != changes {
             return Ok(false);
+        }
+        if objects.known != recorded {
+            let unwritable =
+                |error: kube::Error| Failure::Unavailable(format!("ConfigMap {STATE} cannot be written: {}", ErrorChain(&error)));
+            objects.known.write(&maps).await.map_err(unwritable)?;
         }
         let mut is_done = !plan.has_rollout;
         if let Some(action) = plan.action.take() {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A resource at the global control plane is deleted only if its Kubernetes object is missing. It is not deleted if the object's
-//!   namespace or CRD has been recreated since the object existed.
+//!   namespace or CRD has been recreated since the object existed, or if the cluster was restored to a time before the object.
 //! - If a change was rolled back or overwritten at the global control plane, the zone does not send it again until a user changes an
 //!   object.
 //! - If a changed object asks for a rollout, that rollout also includes all other changes in the same mesh that can be rolled out,
@@ -18,7 +18,10 @@ use ursa_model::{
     ownership::{self, CLUSTER, CLUSTER_ID},
 };
 
-use super::desired::{Desired, chosen, document};
+use super::{
+    desired::{Desired, chosen, document},
+    known::KnownObjects,
+};
 use crate::progress::{Progress, Submission};
 
 /// Kinds whose deletion stops all calls of a mesh. The zone never deletes them, so a user must do that at the global control plane.
@@ -35,6 +38,8 @@ pub(super) struct Objects {
     pub(super) invalid: BTreeSet<ResourceKey>,
     /// The value of [`CLUSTER_ID`] for each kind. A kind has none while its CRD or the namespace is being deleted.
     pub(super) ids: BTreeMap<Kind, String>,
+    /// The objects that the cluster has had. Only their resources may be deleted.
+    pub(super) known: KnownObjects,
 }
 
 /// A write at the global control plane.
@@ -252,7 +257,8 @@ impl<'a> Planner<'a> {
         if self.active().any(|rollout| rollout.change(key).is_some()) {
             return;
         }
-        if GUARDED.contains(&kind) || !self.objects.ids.contains_key(&kind) || !self.has_owner_labels(stored) {
+        let was_deleted = self.objects.ids.contains_key(&kind) && self.has_owner_labels(stored) && self.objects.known.contains(key);
+        if GUARDED.contains(&kind) || !was_deleted {
             return self.plan.kept.push(key.clone());
         }
         let deleted_it = |rollout: &&OwnedRollout| {

@@ -60,6 +60,7 @@ impl Model {
     fn settle(&mut self) -> Vec<&'static str> {
         let mut actions = Vec::new();
         loop {
+            self.objects.known = self.objects.known.next(&self.objects, &self.global);
             self.last = plan::plan("east", &self.objects, &self.global);
             for (key, (_, submission)) in &self.last.statuses {
                 self.objects.valid.get_mut(key).unwrap().submission = submission.clone();
@@ -179,6 +180,32 @@ fn cluster_that_lost_its_objects_deletes_nothing() {
         assert_eq!(model.commit(&[("a", 1, Some(WAVES))]), ["change"], "only its label changes");
         assert_eq!((model.commit(&[]), model.stored()), (vec!["change"], "b=1s".into()));
     }
+}
+
+#[test]
+fn restored_cluster_keeps_the_resources_of_newer_objects() {
+    let mut model = Model::with(&[("a", 1, None), ("b", 1, None)]);
+    let snapshot = model.objects.known.clone();
+    model.commit(&[("a", 1, None), ("b", 1, None), ("newer", 1, None)]);
+    model.objects.known = snapshot;
+    assert_eq!(model.commit(&[("a", 1, None), ("b", 1, None)]), [""; 0]);
+    assert_eq!(model.last.kept, [key("newer")]);
+    assert_eq!(
+        (model.commit(&[("a", 1, None)]), model.stored()),
+        (vec!["change"], "a=1s newer=1s".into())
+    );
+    assert_eq!(model.commit(&[("a", 1, None), ("newer", 1, None)]), [""; 0]);
+    assert_eq!((model.commit(&[("a", 1, None)]), model.stored()), (vec!["change"], "a=1s".into()));
+}
+
+#[test]
+fn restored_global_loses_the_resources_of_deleted_objects_again() {
+    let mut model = Model::with(&[("a", 1, None), ("b", 1, None)]);
+    model.global.history = "first".into();
+    let backup = model.global.resources.clone();
+    model.commit(&[("a", 1, None)]);
+    (model.global.resources, model.global.history) = (backup, "restored".into());
+    assert_eq!((model.settle(), model.stored()), (vec!["change"], "a=1s".into()));
 }
 
 #[test]
