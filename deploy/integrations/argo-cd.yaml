@@ -9,15 +9,18 @@ data:
         if status.observedGeneration ~= nil and status.observedGeneration ~= obj.metadata.generation then
           return {status = "Progressing", message = "The zone control plane has not read this version yet"}
         end
-        -- A policy may come before its application. But a denial that selects no proxy protects nothing.
-        local may_wait = status.proxies == 0
+        -- A policy may come before its application. But a guard that selects no proxy protects nothing.
+        local is_guard = obj.kind == "MeshJWT"
         for _, rule in ipairs((obj.spec or {}).rules or {}) do
-          may_wait = may_wait and next((rule.default or {}).deny or {}) == nil
+          local default = rule.default or {}
+          is_guard = is_guard or next(default.deny or {}) ~= nil or default.externalAuth ~= nil
         end
+        local may_wait = status.proxies == 0 and not is_guard
         local health = {status = "Healthy"}
         for _, condition in ipairs(status.conditions or {}) do
           local holds = condition.status == "True"
-          if condition.type == "Stalled" and holds or condition.type == "Effective" and condition.reason == "Warnings" and not may_wait then
+          local lacks_effect = condition.type == "Effective" and (condition.reason == "Warnings" or condition.reason == "NoProxies" and is_guard)
+          if condition.type == "Stalled" and holds or lacks_effect and not may_wait then
             return {status = "Degraded", message = condition.message}
           elseif condition.type == "Ready" and not holds then
             health = {status = "Progressing", message = condition.message}
