@@ -35,6 +35,7 @@ mod sets;
 mod table;
 mod terminal;
 mod text;
+mod unchecked;
 mod validation;
 mod views;
 mod wait;

@@ -1,10 +1,14 @@
 //! The flag `-n`, and how it completes the names of services, callers and resources.
+use std::collections::BTreeSet;
+
 use clap::Args;
 use ursa_ctl_client::client::BlockingClient;
-use ursa_ctl_client::error::{Error, Result};
+use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_model::labels::{DISPLAY_NAME, K8S_NAMESPACE, WORKLOAD_NAME, ZONE};
 use ursa_traffic::edge::{OUTSIDE, split_name};
 
-use crate::kinds::{Kinds, Target};
+use crate::kinds::{Kinds, Target, part};
+use crate::terminal::{line, note};
 
 /// The flag that names a Kubernetes namespace.
 #[derive(Args, Clone, Debug, Default)]
@@ -69,6 +73,41 @@ impl NamespaceArg {
             false => format!("{}/{name}", kind.name),
         }])
     }
+}
+
+/// The list and the label in which [`require_one_namespace`] finds the services of a name.
+pub(crate) const SERVICES: (&str, &str) = ("meshservices", DISPLAY_NAME);
+/// The list and the label in which [`require_one_namespace`] finds the workloads of a name.
+pub(crate) const WORKLOADS: (&str, &str) = ("dataplanes", WORKLOAD_NAME);
+
+/// Fails if `[ZONE/]NAME[:PORT]` fits the resources of several namespaces, whose calls would be added up. A service on machines has no longer
+/// name, so a name that fits one gets only a note.
+pub(crate) fn require_one_namespace(client: &mut BlockingClient, mesh: &str, text: &str, lists: &[(&str, &str)]) -> Result<()> {
+    let ([zone, name, _], mut found) = (split_name(text), BTreeSet::new());
+    for (list, label) in lists.iter().filter(|_| !name.contains('.')) {
+        let path = format!("/meshes/{}/{list}?filter[labels.{label}]={}", part(mesh), part(name));
+        let items = match client.list(&path, usize::MAX) {
+            // A role may allow the calls to be read, and not this list.
+            Err(error) if matches!(error.exit(), FailureExitCode::NotFound | FailureExitCode::Denied) => continue,
+            items => items?,
+        };
+        let labels = items.iter().map(|item| &item["labels"]);
+        found.extend(labels.filter(|labels| zone.is_empty() || labels[ZONE] == zone).map(|labels| {
+            let namespace = labels[K8S_NAMESPACE].as_str();
+            namespace.map_or_else(|| name.to_owned(), |namespace| format!("{name}.{namespace}"))
+        }));
+    }
+    if found.len() < 2 {
+        return Ok(());
+    }
+    let (is_on_machines, names) = (found.remove(name), ursa_diagnosis::listed(&found));
+    if !is_on_machines {
+        return Err(Error::failed(format!("{name} is in several namespaces: write one of {names}")));
+    }
+    note(&line(&format!(
+        "The calls of {name} on machines are added up with those of {names}."
+    )));
+    Ok(())
 }
 
 #[cfg(test)]

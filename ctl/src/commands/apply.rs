@@ -411,7 +411,11 @@ pub(super) fn show_plan(client: &mut BlockingClient, changeset: &Value, force: b
     note(&format!(
         "Nothing was changed. To apply exactly this, run the same command with `--plan {hash}`."
     ));
-    Ok(())
+    let silent = plan.survey.missing.into_iter().map(|missing| missing.zone).collect();
+    match ursa_diagnosis::listed(crate::unchecked::expected_zones(client, silent)?) {
+        zones if zones.is_empty() => Ok(()),
+        zones => Err(Error::failed(format!("the plan is incomplete: the effect in {zones} is not known"))),
+    }
 }
 
 impl Step {

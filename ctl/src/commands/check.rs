@@ -19,7 +19,7 @@ use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::check::{self, HealthReport, limits, of_events, plane, retries};
 use ursa_diagnosis::health::NamedHealth;
-use ursa_diagnosis::{CheckFinding, CheckStatus};
+use ursa_diagnosis::{CheckFinding, CheckStatus, listed};
 use ursa_runtime::clock::{ClockSkew, now_ms};
 
 use crate::access::ConnectionArgs;
@@ -28,6 +28,7 @@ use crate::output::OutputArgs;
 use crate::report::render;
 use crate::resource::display_name;
 use crate::terminal::{Colour, Paint, print, warn, width};
+use crate::unchecked::expected_zones;
 
 mod clocks;
 mod credentials;
@@ -328,17 +329,23 @@ pub(crate) fn problems(context: SavedContext) -> Result<String> {
 impl CheckArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.access.resolve()?;
-        let mut found = run_checks(context.clone(), self.access.clone())?;
+        let facts = Facts::read(context.clone(), self.access.clone())?;
+        let mut found = findings(&facts);
         if self.production {
             found.extend(production::checks(&context)?);
         }
         let has_failed = found.iter().any(|check| check.finding.verdict == CheckStatus::Failed);
+        let silent = facts.health.filter(|_| !has_failed).map(|report| report.unchecked_zones);
+        let unchecked = expected_zones(&mut BlockingClient::new(&context)?, silent.unwrap_or_default())?;
         match self.output.is_data() {
-            true => self.output.print(&json!({"ok": !has_failed, "checks": found}))?,
+            true => self
+                .output
+                .print(&json!({"ok": !has_failed && unchecked.is_empty(), "checks": found}))?,
             false => print(&(text(&found) + if self.production { production::BY_HAND } else { "" }))?,
         }
         match has_failed {
             true => Err(Error::new(FailureExitCode::No, "a check has failed")),
+            false if !unchecked.is_empty() => Err(Error::failed(format!("the checks of {} have not run", listed(unchecked)))),
             false => Ok(()),
         }
     }

@@ -13,7 +13,7 @@ use ursa_traffic::tap::{CallResult, TapUpdate, TappedCall};
 
 use crate::access::MeshArgs;
 use crate::kinds::part;
-use crate::namespace::NamespaceArg;
+use crate::namespace::{NamespaceArg, SERVICES, require_one_namespace};
 use crate::output::OutputArgs;
 use crate::terminal::{Colour, Paint, line, note, print};
 use crate::wait::duration;
@@ -63,6 +63,7 @@ pub(super) fn watch(
 ) -> Result<()> {
     let (mut client, mesh) = place.open()?;
     let [zone, service, port] = split_name(service);
+    require_one_namespace(&mut client, &mesh, service, &[SERVICES])?;
     if !(zone.is_empty() && port.is_empty()) {
         note(&line(&format!("A tap shows the calls to all zones and ports of {service}.")));
     }

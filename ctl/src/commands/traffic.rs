@@ -18,7 +18,7 @@ use ursa_traffic::{CalledServicePort, alarms::percent, outcome::PASSTHROUGH, rep
 use crate::access::MeshArgs;
 use crate::durations::{age, in_words};
 use crate::kinds::part;
-use crate::namespace::NamespaceArg;
+use crate::namespace::{NamespaceArg, SERVICES, WORKLOADS, require_one_namespace};
 use crate::output::OutputArgs;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, width};
@@ -87,7 +87,7 @@ impl TrafficArgs {
 
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let question = self.question(&mesh);
+        let question = self.question(&mut client, &mesh)?;
         if let Some(path) = &question.history {
             let history = client.get(path).map_err(not_counted)?;
             if typed::<History>(&history)?.steps.iter().all(|step| step.figures.calls == 0) {
@@ -164,7 +164,10 @@ impl TrafficArgs {
         ))
     }
 
-    fn question(&self, mesh: &str) -> ApiPaths {
+    fn question(&self, client: &mut BlockingClient, mesh: &str) -> Result<ApiPaths> {
+        if let Some(name) = &self.service {
+            require_one_namespace(client, mesh, name, &[SERVICES, WORKLOADS])?;
+        }
         let mut filters = format!("mesh={}", part(mesh));
         for (name, value) in [("zone", &self.zone), ("service", &self.service)] {
             if let Some(value) = value {
@@ -172,13 +175,13 @@ impl TrafficArgs {
             }
         }
         let window = self.window.as_secs();
-        ApiPaths {
+        Ok(ApiPaths {
             traffic: format!("/traffic?{filters}&{}", self.view()),
             alarms: format!("/traffic/alarms?{filters}"),
             history: self
                 .step
                 .map(|step| format!("/traffic/history?{filters}&window={window}s&step={}s", step.as_secs())),
-        }
+        })
     }
 
     /// Returns the query parameters for the window, the order and the number of rows.
@@ -197,7 +200,7 @@ impl TrafficArgs {
             return self.run();
         }
         let (mut client, mesh) = self.place.open()?;
-        let question = self.question(&mesh);
+        let question = self.question(&mut client, &mesh)?;
         if ask(&mut client, &question)?.0["edgeCount"] == 0 {
             self.require_service(&mut client, &mesh)?;
         }

@@ -84,6 +84,9 @@ pub async fn answer(State(api): State<SharedMockApi>, method: Method, uri: Uri, 
     }
     let (status, value) = match (method.as_str(), path.as_str()) {
         ("GET", path) if api.resources.contains_key(path) => (StatusCode::OK, api.resources[path].clone()),
+        ("POST", "/changesets") if api.resources.contains_key("POST /changesets") => {
+            (StatusCode::OK, api.resources["POST /changesets"].clone())
+        }
         ("GET", "/_in-effect") if !api.lacks_in_effect => (StatusCode::OK, json!({"inEffect": true})),
         ("GET", "/") => (StatusCode::OK, json!({"product": "Kuma", "version": "1"})),
         ("GET", "/who-am-i") => (StatusCode::OK, json!({"name": "me", "groups": []})),

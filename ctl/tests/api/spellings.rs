@@ -325,3 +325,26 @@ fn other_spellings_read_the_same_as_the_commands_in_the_help() {
     }
     assert_eq!(bed.run(&["migrate", "-f", "a"]).code, 2);
 }
+
+#[test]
+fn traffic_and_tap_ask_for_the_namespace_of_an_ambiguous_name() {
+    let service = |zone: &str, namespace: &str| json!({"labels": {"kuma.io/zone": zone, "k8s.kuma.io/namespace": namespace}});
+    let both = json!({"total": 2, "items": [service("east", "prod"), service("west", "staging")]});
+    let bed = serving(&[("/meshes/default/meshservices", both)]);
+    for line in [
+        "traffic pay",
+        "traffic pay:grpc",
+        "traffic pay --by path",
+        "tap pay",
+        "tap east/pay",
+    ] {
+        let done = bed.run(&Vec::from_iter(line.split(' ')));
+        assert!(done.code == 1 && done.err.contains("pay.prod, pay.staging"), "{line}: {}", done.err);
+    }
+    for line in ["traffic pay.prod", "traffic pay -n prod", "traffic east/pay"] {
+        assert!(requests(&bed, line).contains("/traffic?"), "{line}");
+    }
+    let with_machines = json!({"total": 2, "items": [service("east", "prod"), {"labels": {"kuma.io/zone": "vm"}}]});
+    let bed = serving(&[("/meshes/default/meshservices", with_machines)]);
+    assert!(requests(&bed, "traffic pay").contains("/traffic?"));
+}

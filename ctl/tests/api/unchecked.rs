@@ -197,3 +197,37 @@ fn lock_fails_if_it_cannot_read_the_cluster() {
     expect(&lock(&["--dry-run"]), 1, "--allow-unchecked");
     expect(&lock(&["--allow-unchecked"]), 0, "warning: cannot check webhooks");
 }
+
+#[test]
+fn plan_and_check_fail_for_a_silent_zone_that_could_answer() {
+    let (bed, file) = with_file();
+    let states = json!([{"name": "east", "reports": true}, {"name": "kuma", "online": true}, {"name": "off", "reports": true}]);
+    serve(&bed, "/zones/_applied", json!({"revision": 1, "zones": states}));
+    serve(&bed, "/zones", json!({"total": 1, "items": [{"name": "off", "enabled": false}]}));
+    for (zone, code) in [("east", 1), ("kuma", 0), ("off", 0)] {
+        let health =
+            json!({"verdict": "unknown", "checks": [], "zones": [], "checksItself": true, "hasCodes": true, "uncheckedZones": [zone]});
+        serve(&bed, "/_health", health);
+        let done = bed.run(&["check"]);
+        assert_eq!(
+            (done.code, done.err.contains("checks of east")),
+            (code, code == 1),
+            "{}{}",
+            done.out,
+            done.err
+        );
+
+        let change = json!({"type": "MeshTimeout", "mesh": "default", "name": "a", "after": {"spec": {"idle": "1s"}}});
+        let plan = json!({"hash": "abc", "zones": [], "missing": [{"zone": zone, "reason": "it does not answer"}]});
+        let result = json!({"history": "h", "revision": 1, "dryRun": true, "changes": [change], "warnings": [], "plan": plan});
+        serve(&bed, "POST /changesets", result);
+        let done = bed.run(&["apply", "-f", &file, "--plan"]);
+        assert_eq!(
+            (done.code, done.out.contains("Plan: abc")),
+            (code, true),
+            "{}{}",
+            done.out,
+            done.err
+        );
+    }
+}
