@@ -20,20 +20,22 @@ use ursa_model::{
 };
 use ursa_pki::spiffe::SpiffeId;
 use ursa_policy::{
-    DestinationIndex, ParsedResource, PolicyIndex, ProxyPolicies, SelectedProxySections, identity, match_proxy, order::PolicyRank,
-    select::is_shadow, selects,
+    DestinationIndex, MergedRuleCache, ParsedResource, PolicyIndex, PolicyMatchingContext, ProxyPolicies, SelectedProxySections,
+    ShadowPolicyMode, identity, order::PolicyRank, select::is_shadow, selects,
 };
 use ursa_rollout::ActiveRollout;
 use ursa_state::ResourceCatalog;
+
+type MergedPolicies = (PolicyIndex, MergedRuleCache);
 
 /// The policies and services of a mesh.
 pub struct InspectedMesh {
     mesh: String,
     catalog: ResourceCatalog,
     rollouts: Vec<ActiveRollout>,
-    /// A cache of the policies in effect for a proxy. The key lists the rollouts that already apply to the proxy, as indexes into
-    /// `rollouts`.
-    policies: Mutex<BTreeMap<Vec<usize>, Arc<PolicyIndex>>>,
+    /// A cache of the policies in effect for a proxy, with their merged rules. The key lists the rollouts that already apply to the
+    /// proxy, as indexes into `rollouts`.
+    policies: Mutex<BTreeMap<Vec<usize>, Arc<MergedPolicies>>>,
     pub destinations: DestinationIndex,
     by_kri: BTreeMap<Kri, Arc<Resource>>,
 }
@@ -100,9 +102,18 @@ impl InspectedMesh {
             .enumerate()
             .filter(|(_, rollout)| rollout.has_reached(&dataplane.resource));
         let (indexes, rollouts): (Vec<usize>, Vec<&ActiveRollout>) = reaching.unzip();
-        let read = || Arc::new(PolicyIndex::default().next(|kind| in_effect(&self.catalog, kind, &self.mesh, &rollouts), &mut Vec::new()));
-        let policies = self.policies.lock().entry(indexes).or_insert_with(read).clone();
-        match_proxy(&policies, &self.destinations, dataplane, &self.mesh)
+        let read = || {
+            let policies = PolicyIndex::default().next(|kind| in_effect(&self.catalog, kind, &self.mesh, &rollouts), &mut Vec::new());
+            Arc::new((policies, MergedRuleCache::default()))
+        };
+        let known = self.policies.lock().entry(indexes).or_insert_with(read).clone();
+        let mesh = PolicyMatchingContext {
+            name: &self.mesh,
+            policies: &known.0,
+            destinations: &self.destinations,
+            shared: &known.1,
+        };
+        mesh.matched(dataplane, ShadowPolicyMode::Ignored)
     }
 
     /// The resource that a KRI names; its section is ignored.

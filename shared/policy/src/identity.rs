@@ -4,10 +4,11 @@
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
-    Labels,
+    Kri, Labels, Resource,
     kind::{
         dataplane::Dataplane,
         mesh_identity::{MeshIdentity, ProviderType},
+        mesh_trust::MeshTrustStatus,
     },
     kuma_tags, labels, template,
 };
@@ -40,6 +41,18 @@ pub fn selecting<'a>(
         most_labels.then_with(|| a.resource.name().cmp(b.resource.name()))
     });
     found
+}
+
+/// Whether a mesh uses identities, so that its permissions are meant to apply. A MeshIdentity that was created in one zone stays there, and
+/// the other zones know of it only by its MeshTrust.
+pub fn are_used<'a>(has_identity: bool, trusts: impl IntoIterator<Item = &'a Arc<Resource>>) -> bool {
+    let is_of_zone_identity = |trust: &Arc<Resource>| {
+        let origin = trust.status::<MeshTrustStatus>().ok().and_then(|status| status.origin?.kri);
+        origin
+            .and_then(|kri| kri.parse::<Kri>().ok())
+            .is_some_and(|kri| !kri.zone.is_empty())
+    };
+    has_identity || trusts.into_iter().any(is_of_zone_identity)
 }
 
 /// Renders the SPIFFE trust domain of a MeshIdentity for the proxies in `zone`. If the MeshIdentity was created in a zone, the name of that

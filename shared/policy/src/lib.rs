@@ -15,12 +15,14 @@
 //! matched.proxy[&Kind::MeshPassthrough].conf::<mesh_passthrough::Conf>();    // the configuration for the whole proxy
 //! ```
 //! [`http_route`], [`tcp_route`], [`paths`] and [`zones`] decide where a call goes. Both the proxies' configuration and `ursactl why` use them.
+//! [`access`] decides who gets into a port.
 //! The crate also defines the default policies of a new Mesh ([`defaults`]) and selects a proxy's MeshIdentity ([`identity`]).
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+pub mod access;
 pub mod defaults;
 pub mod destinations;
 pub mod http_route;
@@ -37,6 +39,7 @@ pub mod policy;
 pub mod proxy;
 pub mod select;
 pub mod shared;
+pub mod splits;
 pub mod tcp_route;
 mod text;
 mod typed;

@@ -107,7 +107,10 @@ impl PolicyMatchingContext<'_> {
             policies: self.policies,
         };
         for (kind, info) in ALL.iter().filter_map(|kind| Some((*kind, kind.descriptor().policy?))) {
-            let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
+            let mut selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
+            if kind == Kind::MeshTrafficPermission {
+                selected.extend(self.routed_denials(dataplane));
+            }
             matched.reads_endpoint_labels |= selected.iter().any(|((_, policy), _)| policy.reads_endpoint_labels);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
@@ -132,6 +135,17 @@ impl PolicyMatchingContext<'_> {
             }
         }
         matched
+    }
+
+    /// Yields the denials that routes extend to a proxy. Their indexes follow those of the stored permissions.
+    fn routed_denials(&self, dataplane: &ParsedResource<Dataplane>) -> impl Iterator<Item = ((u32, &ParsedPolicy), SelectedProxySections)> {
+        let all = (0..).skip(self.policies.of(Kind::MeshTrafficPermission).len());
+        let all = all.zip(self.shared.routed_denials(self.policies, self.destinations).iter());
+        all.filter_map(move |(index, denial)| {
+            let sections = denial.sections(dataplane).collect();
+            let selected = SelectedProxySections { sections, whole: false };
+            (!selected.is_empty()).then_some(((index, &denial.policy), selected))
+        })
     }
 
     /// Returns the MeshGateway with the highest precedence among those that select the proxy.

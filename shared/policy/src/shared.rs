@@ -14,6 +14,8 @@ use ursa_model::{
 };
 
 use crate::{
+    DestinationIndex,
+    access::{RoutedDenial, routed},
     inbound::InboundRules,
     order,
     outbound::OutboundResourceRules,
@@ -27,6 +29,7 @@ type PolicyIndexes = Vec<u32>;
 #[derive(Debug, Default)]
 pub struct MergedRuleCache {
     sorted: OnceLock<BTreeMap<Kind, Sorted>>,
+    routed: OnceLock<Arc<[RoutedDenial]>>,
     inbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<InboundRules>>>,
     outbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<OutboundResourceRules>>>,
 }
@@ -62,6 +65,11 @@ impl Sorted {
 }
 
 impl MergedRuleCache {
+    /// Returns the denials that routes extend to their backends.
+    pub fn routed_denials(&self, policies: &PolicyIndex, destinations: &DestinationIndex) -> &Arc<[RoutedDenial]> {
+        self.routed.get_or_init(|| routed::all(policies, destinations).into())
+    }
+
     /// The policies of a kind that may apply to a proxy, with their indexes, in rising precedence.
     pub(crate) fn candidates<'a>(&'a self, policies: &PolicyIndex, kind: Kind, dataplane: &Resource) -> Vec<(u32, &'a ParsedPolicy)> {
         let sorted = self.sorted.get_or_init(|| {

@@ -15,7 +15,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use serde::Deserialize;
 use serde_json::json;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, ResourceSpec,
@@ -23,12 +22,16 @@ use ursa_model::{
         dataplane::{Dataplane, ListenerType},
         mesh_identity::MeshIdentity,
         mesh_service::{MeshService, TargetPort, is_behind},
-        mesh_traffic_permission::{PermissionConf, PermissionMatch},
+        mesh_traffic_permission::PermissionMatch,
     },
     labels,
 };
 use ursa_policy::{
-    DestinationIndex, DestinationPort, ParsedPolicy, ParsedResource, ServiceDestination, identity, select::is_shadow, selects,
+    DestinationIndex, DestinationPort, ParsedPolicy, ParsedResource, ServiceDestination,
+    access::{AcceptedCallers, AccessCall, PermissionLists, PortAccess},
+    identity,
+    select::is_shadow,
+    selects,
 };
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{
@@ -80,8 +83,7 @@ enum Version {
 struct Permission {
     policy: ParsedPolicy,
     version: Version,
-    deny: Vec<PermissionMatch>,
-    allow: Vec<PermissionMatch>,
+    lists: PermissionLists,
 }
 
 /// An inbound or listener that receives the calls of an edge.
@@ -98,11 +100,16 @@ struct Call<'a> {
     snis: &'a [String],
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    /// Yields the call with each server name that it may have.
+    fn variants(self) -> impl Iterator<Item = AccessCall<'a>> {
+        let snis = self.snis.iter().map(String::as_str).chain(self.snis.is_empty().then_some(""));
+        snis.map(move |sni| AccessCall::new(self.id, sni))
+    }
+
     /// Whether an entry matches some of the requests.
     fn is_matched_by(self, entry: &PermissionMatch) -> bool {
-        let is_port = entry.sni.as_ref().is_none_or(|sni| self.snis.contains(&sni.value));
-        !entry.is_empty() && is_port && entry.spiffe_id.as_ref().is_none_or(|wanted| wanted.matches(self.id))
+        self.variants().any(|call| call.is_caller_of(entry))
     }
 
     fn is_named_by(self, entry: &PermissionMatch) -> bool {
@@ -120,17 +127,8 @@ fn names(entry: &PermissionMatch, id: &str) -> bool {
 impl Permission {
     fn read(resource: Arc<Resource>, version: Version) -> Option<Self> {
         let policy = ParsedPolicy::parse(resource).ok().filter(|policy| !is_shadow(&policy.resource))?;
-        let (mut deny, mut allow) = (Vec::new(), Vec::new());
-        for conf in policy.rules.iter().filter_map(|rule| PermissionConf::deserialize(&*rule.conf).ok()) {
-            deny.extend(conf.deny);
-            allow.extend(conf.allow.into_iter().chain(conf.allow_with_shadow_deny));
-        }
-        Some(Self {
-            policy,
-            version,
-            deny,
-            allow,
-        })
+        let lists = PermissionLists::of_policy(&policy);
+        Some(Self { policy, version, lists })
     }
 
     fn applies_to(&self, receiver: &Receiver) -> bool {
@@ -139,11 +137,11 @@ impl Permission {
     }
 
     fn denies_by_name(&self, call: Call<'_>, receiver: &Receiver, is_wanted: fn(&PermissionMatch) -> bool) -> bool {
-        self.deny.iter().any(|entry| is_wanted(entry) && call.is_named_by(entry)) && self.applies_to(receiver)
+        self.lists.denials().any(|(_, entry)| is_wanted(entry) && call.is_named_by(entry)) && self.applies_to(receiver)
     }
 
     fn allows(&self, call: Call<'_>, receiver: &Receiver) -> bool {
-        self.allow.iter().any(|entry| call.is_matched_by(entry)) && self.applies_to(receiver)
+        self.lists.allowances().any(|(_, entry)| call.is_matched_by(entry)) && self.applies_to(receiver)
     }
 
     /// The time of the last write, in seconds since 1970.
@@ -212,12 +210,12 @@ impl DenialClassifier {
         let denying = Vec::from_iter(
             permissions
                 .iter()
-                .filter(|one| one.version == Version::Stored && !one.deny.is_empty()),
+                .filter(|one| one.version == Version::Stored && one.lists.deny_callers()),
         );
         let Some(topology) = denying.first().and_then(|_| self.topology(&edge.mesh)) else {
             return false;
         };
-        let is_named = |id: &String| denying.iter().any(|one| one.deny.iter().any(|entry| names(entry, id)));
+        let is_named = |id: &String| denying.iter().any(|one| one.lists.denials().any(|(_, entry)| names(entry, id)));
         let Some(ids) = topology.identities.get(&edge.from).filter(|ids| ids.iter().all(is_named)) else {
             return false;
         };
@@ -235,12 +233,12 @@ impl DenialClassifier {
         let asks = || permission.spec.value().to_string().contains("\"externalAuth\"");
         let read =
             (permission.kind() == Kind::MeshTrafficPermission).then(|| Permission::read(Arc::new(permission.clone()), Version::Stored));
-        let Some(read) = read.flatten().filter(|read| read.allow.is_empty() && !asks()) else {
+        let Some(read) = read.flatten().filter(|read| read.lists.allowances().next().is_none() && !asks()) else {
             return false;
         };
         let spares = |id: &String| {
-            let mut entries = read.deny.iter();
-            entries.all(|entry| entry.spiffe_id.as_ref().is_some_and(|wanted| !wanted.matches(id)))
+            let mut entries = read.lists.denials();
+            entries.all(|(_, entry)| entry.spiffe_id.as_ref().is_some_and(|wanted| !wanted.matches(id)))
         };
         edges.iter().all(|edge| {
             let ids = self.topology(&edge.mesh).and_then(|topology| topology.identities.get(&edge.from));
@@ -284,7 +282,7 @@ impl DenialClassifier {
                 Version::EndedAt(end) => last_bad.is_some_and(|last| last <= end.saturating_add(REPORTED_WITHIN)),
                 Version::Stored | Version::InRollout => true,
             };
-            is_in_time && one.deny.iter().any(|entry| ids.iter().any(|id| names(entry, id)))
+            is_in_time && one.lists.denials().any(|(_, entry)| ids.iter().any(|id| names(entry, id)))
         }));
         let is_later = |one: &Permission| one.version == Version::Stored && one.written() > trouble.since;
         let may_have_ended = |one: &Permission| is_later(one) && last_bad.is_some_and(|last| last <= one.written() + REPORTED_WITHIN);
@@ -324,7 +322,7 @@ impl DenialClassifier {
         }
         let was_allowed = |(call, at): &(Call<'_>, &Receiver)| {
             let mut all = permissions.iter();
-            all.any(|one| one.allow.iter().any(|entry| call.is_named_by(entry)) && one.applies_to(at))
+            all.any(|one| one.lists.allowances().any(|(_, entry)| call.is_named_by(entry)) && one.applies_to(at))
         };
         let is_moved = || {
             let parents = topology.parent_inbounds(&self.catalog, edge);
@@ -374,9 +372,15 @@ impl DenialClassifier {
 
 /// Whether the stored permissions let some requests of a call in.
 fn lets_in(permissions: &[Permission], call: Call<'_>, receiver: &Receiver) -> bool {
-    let stored = || permissions.iter().filter(|one| one.version == Version::Stored);
-    let shuts_out = |entry: &PermissionMatch| covers_all_requests(entry) && call.is_matched_by(entry);
-    stored().any(|one| one.allows(call, receiver)) && !stored().any(|one| one.deny.iter().any(shuts_out) && one.applies_to(receiver))
+    let stored = permissions
+        .iter()
+        .filter(|one| one.version == Version::Stored && one.applies_to(receiver));
+    let access = PortAccess {
+        accepts: AcceptedCallers::Certified,
+        is_http: true,
+        lists: stored.map(|one| &one.lists).collect(),
+    };
+    call.variants().any(|call| access.decide(call).lets_some_in())
 }
 
 /// How well the bad calls of an edge fit a refusal by a permission.

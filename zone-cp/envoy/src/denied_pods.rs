@@ -10,16 +10,13 @@ use std::{
 use serde::Deserialize;
 use ursa_model::{
     Kind,
-    kind::{
-        dataplane::Dataplane,
-        mesh_metric,
-        mesh_traffic_permission::{PermissionConf, PermissionMatch},
-    },
+    kind::{dataplane::Dataplane, mesh_metric},
     labels::WORKLOAD,
     service_labels::EXCLUDED_PORT,
 };
 use ursa_policy::{
     ParsedPolicy, ParsedResource,
+    access::{AccessCall, PermissionLists},
     select::{is_shadow, selects},
 };
 use ursa_zone_world::{changes::ConfigDependencyKey, ranges::CidrRange, world::MeshSnapshot};
@@ -73,13 +70,8 @@ fn applies(policy: &ParsedPolicy, pod: &ParsedResource<Dataplane>) -> bool {
 
 /// Whether a permission denies one of these SPIFFE IDs, whatever the port, the SNI and the request are.
 fn denies_all_calls(policy: &ParsedPolicy, ids: &[String]) -> bool {
-    let is_denied = |entry: &PermissionMatch| {
-        let caller = entry.spiffe_id.as_ref().filter(|_| entry.sni.is_none() && !entry.names_requests());
-        caller.is_some_and(|caller| ids.iter().any(|id| caller.matches(id)))
-    };
-    let rules = policy.rules.iter().filter(|rule| rule.conf.get("deny").is_some());
-    let mut confs = rules.filter_map(|rule| PermissionConf::deserialize(&*rule.conf).ok());
-    policy.includes("") && confs.any(|conf| conf.deny.iter().any(is_denied))
+    let lists = PermissionLists::denials_of_policy(policy);
+    policy.includes("") && ids.iter().any(|id| lists.denying(AccessCall::new(id, "")).next().is_some())
 }
 
 /// Returns the ports of a Pod that need no permission: those that bypass its sidecar, and those of MeshMetrics.

@@ -252,6 +252,7 @@ fn with_policies(builder: &Builder<'_>, listener: &GatewayListener, name: &str) 
         name: name.to_owned(),
         protocol: (listener.protocol != GatewayProtocol::Tls).then_some(HttpProtocol::Http1),
         tls: None,
+        accepts: ursa_policy::access::AcceptedCallers::PlainText,
         sni: None,
         cluster: ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT),
     };

@@ -16,7 +16,7 @@ use ursa_model::{
         mesh_gateway::{GatewayListener, MeshGateway},
     },
 };
-use ursa_policy::{InboundRules, ParsedResource, policy::GUARD_KINDS};
+use ursa_policy::{InboundRules, ParsedResource, access, policy::GUARD_KINDS};
 
 use crate::{
     Builder, CONNECT_TIMEOUT, encode, names,
@@ -29,7 +29,7 @@ use crate::{
     policy::{
         Inbound, external_auth,
         guard::{Built, Guard, Refusal},
-        jwt, mesh_tls, permission,
+        jwt, permission,
     },
 };
 
@@ -63,7 +63,7 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
                     .iter()
                     .any(|guard| !guard.as_ref().is_ok_and(|guard| guard.filters.is_empty()))
                     && inbound.chain.tls.is_some()
-                    && !mesh_tls::takes_plain_text(builder.matched, builder.dataplane, None);
+                    && !access::are_other_ports_open(builder.matched, builder.dataplane, access::ProxyCertificate::Present);
             } else {
                 for guard in guards {
                     is_closed |= closes_connections(builder, &title, guard);
@@ -95,7 +95,7 @@ fn build(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, title
         .map(|policy| Err(Refusal::Broken(format!("{policy} cannot be read"))))
         .collect();
     let (permissions, is_http) = (rules(Kind::MeshTrafficPermission), inbound.protocol.is_some());
-    guards.push(permission::guard(permissions, title, inbound));
+    guards.push(permission::guard(title, inbound));
     if let Some(conf) = rules(Kind::MeshJWT).for_all().filter(|_| applies(&Kind::MeshJWT)) {
         guards.push(match entrance {
             Entrance::Gateway(gateway, listener) if is_http => login::guard(builder, gateway, listener, conf, title),

@@ -12,7 +12,11 @@ use ursa_model::kind::{
     dataplane::{Dataplane, DataplaneInbound, NO_SERVICE_PORT},
 };
 use ursa_model::service_labels::second_address;
-use ursa_policy::{ParsedResource, ProxyPolicies, callers};
+use ursa_policy::{
+    ParsedResource, ProxyPolicies,
+    access::{AcceptedCallers, PortAccess},
+    callers,
+};
 use ursa_zone_world::phase;
 
 use super::{
@@ -74,15 +78,26 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
             return;
         }
     };
+    let accepts = AcceptedCallers::at(builder.matched, dataplane, &section, builder.security.certificate(builder.mesh));
+    if accepts == AcceptedCallers::Nobody {
+        builder.plan.warn(format!(
+            "inbound {section} refuses every connection: a MeshTrafficPermission selects it, and the proxy has no certificate to check its callers"
+        ));
+        return;
+    }
     let tls = match &builder.security {
         Security::Mutual(own) => Some(own.downstream()),
         Security::None | Security::Broken(_) => None,
     };
     let to_application = builder.redirected.to_application(application.ip);
-    let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
-    if builder.is_unlisted(inbound) && made.chain.tls.is_some() {
-        made.is_open = policy::mesh_tls::takes_plain_text(builder.matched, dataplane, Some(&section));
-    }
+    let mut made = made(
+        builder.matched,
+        &section,
+        HttpProtocol::parse(inbound.protocol()),
+        tls,
+        accepts,
+        application,
+    );
     made.separate_logins(builder.has_peer_defaults);
     made.cluster.source = to_application;
     made.cluster.leg = Some(CrossZoneHop::ToApplication);
@@ -94,11 +109,12 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
         .filter(|other| other.protocol() == inbound.protocol());
     crate::capacity::fit_application(builder.capacity, ports.count(), &mut made.cluster);
     guard::protect(builder, &section, Entrance::Inbound(inbound), &mut made);
-    let tls_inspector = made.is_open || asks_for_sni(&made);
+    let is_open = accepts == AcceptedCallers::CertifiedOrPlainText;
+    let tls_inspector = is_open || asks_for_sni(&made);
     let routes = made.take_routes();
     // Without mutual TLS, an inbound cannot tell callers without a sidecar from those that count their own calls.
     let counts_outside = builder.counts_outside && made.chain.tls.is_some();
-    let mut chains = chains(made.chain, made.is_open);
+    let mut chains = chains(made.chain, is_open);
     if let Some(of_mesh) = chains.first_mut().filter(|chain| builder.refuses_calls && chain.tls.is_some()) {
         match &mut of_mesh.handler {
             ConnectionHandler::Http(http) => http.drains_undelivered = true,
@@ -140,12 +156,14 @@ pub(super) fn made(
     section: &str,
     protocol: Option<HttpProtocol>,
     tls: Option<DownstreamTls>,
+    accepts: AcceptedCallers,
     application: IpAndPort,
 ) -> policy::Inbound {
     let way = InboundTarget {
         name: names::inbound(section),
         protocol,
         tls,
+        accepts,
         sni: None,
         cluster: ClusterPlan {
             http: protocol.map(|protocol| UpstreamHttp::plain(protocol.version())),
@@ -162,6 +180,7 @@ pub(super) struct InboundTarget {
     pub(super) protocol: Option<HttpProtocol>,
     /// The mutual TLS settings. If absent, callers are not authenticated.
     pub(super) tls: Option<DownstreamTls>,
+    pub(super) accepts: AcceptedCallers,
     /// The SNI of all connections to an external service. It is `None` if the upstream is an application in the mesh.
     pub(super) sni: Option<String>,
     pub(super) cluster: ClusterPlan,
@@ -173,9 +192,14 @@ pub(super) fn made_for(matched: &ProxyPolicies, section: &str, way: InboundTarge
         name,
         protocol,
         tls,
+        accepts,
         sni,
         cluster,
     } = way;
+    let mut access = PortAccess::new(matched, section, accepts, protocol.is_some());
+    if let Some(sni) = &sni {
+        access.lists.keep_sni(sni);
+    }
     let handler = match protocol {
         Some(protocol) => ConnectionHandler::Http(HttpConnectionManagerPlan {
             forward_client_cert: sni.is_none(),
@@ -203,7 +227,7 @@ pub(super) fn made_for(matched: &ProxyPolicies, section: &str, way: InboundTarge
         cluster,
         routes: protocol.map(|protocol| routes(&name, &callers, protocol.version())),
         sni,
-        is_open: false,
+        access,
         at_gateway: matched.gateway.is_some(),
     };
     policy::inbound(kinds.as_deref(), &mut made);

@@ -8,7 +8,7 @@ use ursa_model::{
     kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
     labels::K8S_NAMESPACE,
 };
-use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, identity::selecting};
+use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, access::ProxyCertificate, identity::selecting};
 use ursa_zone_world::{
     authority::CaState,
     identity,
@@ -36,12 +36,22 @@ const SPIRE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How a proxy is secured.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Security {
-    /// The proxy has no identity. It uses plaintext and accepts every caller, as a Kuma proxy without an identity does.
+    /// The proxy has no identity. It uses plaintext, at the ports that need no certificate ([`ursa_policy::access::AcceptedCallers`]).
     None,
     /// Mutual TLS with this certificate.
     Mutual(MeshTls),
     /// The proxy needs an identity and has no usable one, for this reason.
     Broken(String),
+}
+
+impl Security {
+    /// Returns whether the proxy can check the identities of its callers.
+    pub(super) fn certificate(&self, mesh: &MeshSnapshot) -> ProxyCertificate {
+        match self {
+            Self::Mutual(_) => ProxyCertificate::Present,
+            Self::None | Self::Broken(_) => mesh.without_certificate(),
+        }
+    }
 }
 
 /// The settings that all TLS contexts of a proxy with an identity share.

@@ -134,9 +134,8 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&OnDemandServices>
 /// `pkg/plugins/policies/meshtls/plugin`.
 fn is_closed(builder: &Builder<'_>) -> bool {
     let takes_all = match &builder.security {
-        Security::None => true,
-        Security::Mutual(_) => policy::mesh_tls::takes_plain_text(builder.matched, builder.dataplane, None),
         Security::Broken(_) => false,
+        security => ursa_policy::access::are_other_ports_open(builder.matched, builder.dataplane, security.certificate(builder.mesh)),
     };
     !takes_all && !builder.dataplane.spec.networking.inbound.is_empty()
 }

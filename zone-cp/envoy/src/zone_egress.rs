@@ -140,6 +140,7 @@ fn chain(
         name: name.to_owned(),
         protocol,
         tls: Some(tls.clone()),
+        accepts: ursa_policy::access::AcceptedCallers::Certified,
         sni: Some(sni.to_owned()),
         cluster,
     };

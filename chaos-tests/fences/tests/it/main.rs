@@ -310,3 +310,34 @@ fn source_checks_detect_violations_and_skip_test_code() {
     assert_eq!(source.naming(&["tokio::spawn("]), ["x.rs:3: fn a() { tokio::spawn(b()) }"]);
     assert_eq!(source.lines.iter().map(|(n, _)| *n).collect::<Vec<_>>(), [1, 2, 3, 6, 11]);
 }
+
+/// `shared/policy/src/access.rs` decides who gets in. A second reader of permissions or TLS modes would disagree with it one day.
+#[test]
+fn only_the_evaluator_reads_permissions_and_tls_modes() {
+    let texts = [
+        "MtlsMode",
+        "== \"Permissive\"",
+        "conf.deny",
+        "default.deny",
+        "[\"deny\"]",
+        "get(\"deny\")",
+        "allow_with_shadow_deny",
+    ];
+    let allowed = [
+        "shared/policy/src",
+        // Validation.
+        "shared/model/src",
+        "shared/backend/src/validation",
+        "shared/diagnosis/src/misspelt.rs",
+        // They print or rewrite the entries of one policy, and decide no call.
+        "shared/diagnosis/src/suggest/permissions.rs",
+        "shared/diagnosis/src/why/pair.rs",
+        "ctl/src/views.rs",
+        "ctl/src/lifted_denials.rs",
+        "ctl/src/commands/lock/changes.rs",
+        // The converter, and the tests' own model.
+        "ctl/migrate/src",
+        "chaos-tests",
+    ];
+    assert_eq!(named_outside(&texts, &allowed), NONE);
+}

@@ -27,7 +27,7 @@ pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (Finding
             CheckFinding::new(
                 CheckStatus::Failed,
                 format!("MeshIdentity {} cannot issue certificates: {condition}: {why}", subject.name),
-                "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
+                "Fix the MeshIdentity. Without a certificate, a port that a permission selects refuses every connection, unless it is Permissive",
             )
             .about(subject),
         )

@@ -5,23 +5,20 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::{
-        mesh_identity::MeshIdentity,
-        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
-    },
+    kind::mesh_identity::MeshIdentity,
     labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, WORKLOAD},
     template,
 };
-use ursa_policy::{ParsedResource, identity, select::is_shadow};
+use ursa_policy::{ParsedResource, access::PermissionLists, identity};
 use ursa_state::{ResourceCatalog, WriteOp};
 
 use super::survey::{MeshCheckCache, Proxy, is_known_in};
 use crate::{CheckFinding, CheckStatus, listed};
 
-type Identity = Arc<ParsedResource<MeshIdentity>>;
+pub(super) type Identity = Arc<ParsedResource<MeshIdentity>>;
 
 /// Returns the identity that issues a proxy's certificate.
-fn issuer<'a>(identities: &'a [Identity], proxy: &Proxy) -> Option<&'a Identity> {
+pub(super) fn issuer<'a>(identities: &'a [Identity], proxy: &Proxy) -> Option<&'a Identity> {
     let zone = proxy.resource.zone().unwrap_or_default();
     let of_zone = identities.iter().filter(|identity| is_known_in(&identity.resource, zone));
     identity::selecting(of_zone, &proxy.without_spec()).into_iter().next()
@@ -37,7 +34,8 @@ fn replace(identities: &mut Vec<Identity>, key: &ResourceKey, new: Option<Resour
     identities.extend(new.and_then(|new| ParsedResource::parse(Arc::new(new)).ok()).map(Arc::new));
 }
 
-/// Returns a finding for each mesh in which the operations of one write delete the last MeshIdentity, or leave proxies without an identity.
+/// Returns a finding for each mesh in which the operations of one write delete the last MeshIdentity, leave proxies without an identity,
+/// or close ports.
 pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFinding> {
     let of_identities = || ops.iter().filter(|op| op.key().kind() == Kind::MeshIdentity);
     let mut meshes: BTreeSet<&str> = of_identities().map(|op| op.key().mesh()).collect();
@@ -49,7 +47,7 @@ pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFindin
     }
     let finding = |mesh: &str| {
         let survey = MeshCheckCache::new(catalog, mesh);
-        let before = Some(survey.identities()).filter(|before| !before.is_empty())?;
+        let before = survey.identities();
         let mut after = before.to_vec();
         for op in of_identities().filter(|op| op.key().mesh() == mesh) {
             let new = match op {
@@ -65,50 +63,43 @@ pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFindin
         let losing: BTreeSet<String> = losing
             .map(|proxy| survey.placed(proxy.resource.workload(), &proxy.resource))
             .collect();
-        let who = match (after.is_empty(), losing.is_empty()) {
-            (true, _) => format!("this leaves mesh {mesh} without a MeshIdentity. Its proxies"),
-            (false, false) => format!(
-                "this leaves proxies of mesh {mesh} without a MeshIdentity: {}. They",
+        let closing = &survey.closed_with(&after) - &survey.closed_with(before);
+        let effect = match (after.is_empty() && !before.is_empty(), losing.is_empty(), closing.is_empty()) {
+            (true, ..) => format!(
+                "this leaves mesh {mesh} without a MeshIdentity. Its proxies accept every caller in plain text, whatever the permissions allow, \
+                 and calls between zones fail"
+            ),
+            (false, _, false) => format!(
+                "this leaves ports of mesh {mesh} without a certificate: {}. They refuse every connection, because a permission selects them",
+                listed(closing)
+            ),
+            (false, false, true) => format!(
+                "this leaves proxies of mesh {mesh} without a MeshIdentity: {}. They use plain text, and calls between zones fail",
                 listed(losing)
             ),
-            (false, true) => return None,
+            (false, true, true) => return None,
         };
         Some(CheckFinding::new(
             CheckStatus::Warning,
-            format!("{who} accept every caller in plain text, whatever the permissions allow, and calls between zones fail"),
+            effect,
             "If you did not mean that, apply a MeshIdentity that selects them, or undo the change with `ursactl rollback`",
         ))
     };
     meshes.into_iter().filter_map(finding).collect()
 }
 
-/// Returns a finding if the mesh has permissions for callers, but the mesh or one of its zones has no MeshIdentity.
+/// Returns a finding if a mesh without identities has permissions for callers. A denial without effect is a failure.
 pub(super) fn idle_permissions(survey: &MeshCheckCache) -> Option<CheckFinding> {
-    let identities = survey.identities();
-    let zones: BTreeSet<&str> = survey.proxies().iter().filter_map(|proxy| proxy.resource.zone()).collect();
-    let lacks_one = |zone: &&str| !identities.iter().any(|identity| is_known_in(&identity.resource, zone));
-    let zones: Vec<&str> = zones.into_iter().filter(lacks_one).collect();
-    let place = match (identities.is_empty(), zones.is_empty()) {
-        (true, _) => String::new(),
-        (false, false) => format!(" in {}", listed(&zones)),
-        (false, true) => return None,
-    };
-    // A denial of a path or a method, and external authorization, work without an identity.
-    let needs_identity = |permission: &Arc<Resource>| {
-        let rules = permission.spec.read::<MeshTrafficPermission>().unwrap_or_default().rules;
-        let mut confs = rules.iter().map(|rule| &rule.default);
-        confs.any(|conf| {
-            !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty() || conf.deny.iter().any(PermissionMatch::names_callers)
-        })
-    };
-    let applies = |permission: &Arc<Resource>| identities.is_empty() || zones.iter().any(|zone| is_known_in(permission, zone));
-    let permissions = survey.list(Kind::MeshTrafficPermission);
-    let is_idle = |permission: &Arc<Resource>| !is_shadow(permission) && applies(permission) && needs_identity(permission);
-    permissions.iter().any(is_idle).then(|| {
+    if survey.uses_identities(survey.identities()) {
+        return None;
+    }
+    let lists = Vec::from_iter(survey.policies(Kind::MeshTrafficPermission).iter().map(PermissionLists::of_policy));
+    let denies = lists.iter().any(PermissionLists::deny_callers);
+    lists.iter().any(PermissionLists::need_identity).then(|| {
         CheckFinding::new(
-            CheckStatus::Warning,
+            if denies { CheckStatus::Failed } else { CheckStatus::Warning },
             format!(
-                "Mesh {} has MeshTrafficPermissions, but no MeshIdentity{place}, so its proxies accept every caller in plain text",
+                "Mesh {} has MeshTrafficPermissions, but no MeshIdentity, so its proxies accept every caller in plain text",
                 survey.mesh
             ),
             "Apply a MeshIdentity. If one was deleted, `ursactl history` shows when, and `ursactl rollback` restores it",

@@ -11,6 +11,7 @@ use ursa_policy::{ParsedPolicy, policy::GUARD_KINDS, select::is_shadow};
 
 use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
+mod access;
 mod authorization;
 mod effect;
 mod ejection;
@@ -29,7 +30,7 @@ pub(crate) use authorization::{Authorization, Outcome, failing_open};
 pub use identities::of_changes;
 pub(crate) use plain_text::FOR_OUTSIDE;
 pub use plain_text::{LOCKED, UNLOCKED};
-pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
+pub(crate) use ports::{Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
 pub use survey::MeshCheckCache;
 
@@ -58,8 +59,10 @@ fn harm_of(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
         Kind::MeshJWT => policy().map(|policy| Vec::from_iter(ports::without_token_check(&policy, survey))),
         Kind::MeshTrafficPermission => {
             let mut found = authorization::findings(resource, survey);
-            found.extend(ports::without_denial(resource, survey));
-            found.extend(ingress::without_denial(resource, survey));
+            if let Some(policy) = policy() {
+                found.extend(ports::without_denial(&policy, survey));
+                found.extend(ingress::without_denial(&policy, survey));
+            }
             Some(found)
         }
         Kind::MeshHTTPRoute => Some(
@@ -139,6 +142,7 @@ pub(crate) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFi
         plain.extend(of_kind(Kind::MeshTLS));
         let of_mesh = identities::idle_permissions(&survey)
             .into_iter()
+            .chain(access::of_closed(&survey.closed_with(survey.identities()), mesh))
             .chain(plain_text::without_identity(&survey));
         plain.extend(of_mesh.map(|finding| finding.about(FindingSubject::mesh(mesh))));
         ids.extend(of_kind(Kind::MeshIdentity));

@@ -6,18 +6,18 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use serde_json::Value;
 use ursa_model::{
     Kind,
     kind::dataplane::{DataplaneInbound, DataplaneNetworking},
     labels::{K8S_NAMESPACE, ZONE},
 };
-use ursa_policy::ParsedPolicy;
+use ursa_policy::{ParsedPolicy, access::sets_permissive};
 
 use super::{
+    access::AccessPolicies,
     identities::has_identity,
     ports::Port,
-    survey::{MeshCheckCache, Proxy, rank},
+    survey::{MeshCheckCache, Proxy},
 };
 use crate::{CheckFinding, CheckStatus, FindingCode, FindingSubject, hidden_zones, listed};
 
@@ -29,37 +29,19 @@ pub(crate) const FOR_OUTSIDE: &str = "outside";
 pub const LOCKED: &str = "false";
 const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
 
-/// Whether a rule of a MeshTLS sets the mode `Permissive`. Returns `None` if it sets no mode.
-fn sets_permissive(conf: &Value) -> Option<bool> {
-    Some(conf.get("mode")? == "Permissive")
-}
-
-/// Returns a test whether the stored MeshTLS policies make a port `Permissive`.
-pub(super) fn is_permissive(survey: &MeshCheckCache) -> impl Fn(&Port<'_>) -> bool + use<> {
-    let mut policies = survey.policies(Kind::MeshTLS).to_vec();
-    policies.sort_by(|a, b| rank(b).cmp(&rank(a)));
-    move |port: &Port<'_>| {
-        let mut rules = policies
-            .iter()
-            .filter(|policy| port.is_selected_by(policy))
-            .flat_map(|policy| policy.rules.iter().rev());
-        rules.find_map(|rule| sets_permissive(&rule.conf)) == Some(true)
-    }
-}
-
 /// Returns the findings about a MeshTLS, if it makes inbounds `Permissive`.
 pub(super) fn of_permissive(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Vec<CheckFinding> {
-    if policy.rules.iter().rev().find_map(|rule| sets_permissive(&rule.conf)) != Some(true) {
+    if sets_permissive(policy) != Some(true) {
         return Vec::new();
     }
-    let is_strict = survey.switched_off(policy, sets_permissive);
+    let modes = AccessPolicies::new(survey, &[Kind::MeshTLS], Some(policy));
     let inbounds = survey
         .candidates(policy)
         .into_iter()
         .filter_map(Proxy::parsed)
         .flat_map(Port::inbounds);
     let open: Vec<(Port<'_>, &DataplaneInbound)> = inbounds
-        .filter(|(port, _)| port.is_selected_by(policy) && !is_strict(port))
+        .filter(|(port, _)| port.is_selected_by(policy) && modes.is_permissive(port))
         .collect();
     let mut found = Vec::new();
     for hidden in hidden_zones::of_mesh(&survey.catalog, &survey.mesh) {
@@ -112,7 +94,9 @@ pub(super) fn of_permissive(policy: &ParsedPolicy, survey: &MeshCheckCache) -> V
 /// Returns the finding about the proxies that no MeshIdentity selects, if their applications see outside callers as local.
 pub(super) fn without_identity(survey: &MeshCheckCache) -> Option<CheckFinding> {
     let proxies = survey.proxies().iter().filter(|proxy| !has_identity(survey.identities(), proxy));
-    let open: Vec<(Port<'_>, &DataplaneInbound)> = proxies.filter_map(Proxy::parsed).flat_map(Port::inbounds).collect();
+    let mut open: Vec<(Port<'_>, &DataplaneInbound)> = proxies.filter_map(Proxy::parsed).flat_map(Port::inbounds).collect();
+    let closed = survey.closed_with(survey.identities());
+    open.retain(|(port, _)| !closed.contains(&port.title(survey)));
     Some(CheckFinding::new(
         CheckStatus::Warning,
         format!(

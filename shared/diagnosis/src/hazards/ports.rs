@@ -2,26 +2,25 @@
 //! a path or method. Such a port refuses every connection if the Mesh has the label `ursa.io/guards: closed`, and passes connections unchecked otherwise.
 //! Source of the proxies' behaviour: `zone-cp/envoy/src/guard.rs`.
 
-use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
-    Resource,
+    Kind, Resource,
     kind::{
         dataplane::{Dataplane, DataplaneInbound, ListenerType, NO_SERVICE_PORT},
         mesh::GUARDS,
         mesh_external_service::EGRESS_ZONE,
         mesh_gateway::GatewayProtocol,
         mesh_jwt::JwtConf,
-        mesh_traffic_permission::PermissionMatch,
     },
 };
-use ursa_policy::{ParsedPolicy, ParsedResource, selects};
+use ursa_policy::{ParsedPolicy, ParsedResource, access::PermissionLists, selects};
 
 use super::{
+    access::AccessPolicies,
     identities::has_identity,
-    plain_text,
     survey::{MeshCheckCache, Proxy, is_known_in},
 };
 use crate::{CheckFinding, CheckStatus, listed};
@@ -156,39 +155,12 @@ pub(super) fn without_token_check(policy: &ParsedPolicy, survey: &MeshCheckCache
     survey.unguarded("spec.rules", &ports)
 }
 
-/// The denials of a MeshTrafficPermission. Reading only these skips long lists of allowed callers.
-#[derive(Deserialize)]
-struct Outline {
-    rules: Vec<OutlineRule>,
-}
-
-#[derive(Deserialize)]
-struct OutlineRule {
-    default: Denials,
-}
-
-/// The `deny` list of one rule of a MeshTrafficPermission.
-#[derive(Deserialize)]
-pub(crate) struct Denials {
-    #[serde(default)]
-    deny: Vec<PermissionMatch>,
-}
-
-impl Denials {
-    /// Whether an entry names requests but no caller. Such an entry applies to callers without a certificate too.
-    pub(crate) fn apply_to_plain_text(&self) -> bool {
-        self.deny.iter().any(|entry| entry.names_requests() && !entry.names_callers())
-    }
-}
-
 /// Returns the finding for the ports at which a MeshTrafficPermission cannot deny a path or method to callers without a certificate.
-pub(super) fn without_denial(permission: &Resource, survey: &MeshCheckCache) -> Option<CheckFinding> {
-    let Outline { rules } = permission.spec.read().ok()?;
-    rules.iter().find(|rule| rule.default.apply_to_plain_text())?;
-    let policy = &ParsedPolicy::parse(Arc::new(permission.clone())).ok()?;
-    let is_permissive = plain_text::is_permissive(survey);
+pub(super) fn without_denial(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Option<CheckFinding> {
+    PermissionLists::denials_of_policy(policy).denials_of_everybody().denials().next()?;
+    let modes = AccessPolicies::new(survey, &[Kind::MeshTLS], None);
     let mut ports = selected_not_http(policy, survey);
-    ports.retain(|port| port.lacks_identity(survey) || matches!(port.entrance, Entrance::Inbound(_)) && is_permissive(port));
+    ports.retain(|port| port.lacks_identity(survey) || matches!(port.entrance, Entrance::Inbound(_)) && modes.is_permissive(port));
     survey.unguarded("spec.rules, which denies a path or method to every caller,", &ports)
 }
 

@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use ursa_model::{Kind, duration::GoDuration};
-use ursa_policy::select::is_shadow;
+use ursa_model::{
+    Kind,
+    duration::GoDuration,
+    kind::mesh_traffic_permission::{PermissionMatch, SpiffeIdMatchType},
+};
+use ursa_policy::{ParsedPolicy, access::PermissionLists, select::is_shadow};
 use ursa_state::ResourceCatalog;
 
 use super::{
+    access::AccessPolicies,
     identities::has_identity,
-    plain_text::is_permissive,
     ports::Port,
     survey::{MeshCheckCache, Proxy},
 };
@@ -26,16 +30,14 @@ fn has_field(value: &Value, name: &str, is_wanted: fn(&Value) -> bool) -> bool {
     }
 }
 
-/// Whether a list of a permission has an entry that matches every caller of a trust domain, for all requests.
-fn allows_everybody(entries: &Value) -> bool {
-    let is_wide = |entry: &Value| {
-        let prefix = entry["spiffeID"]["value"]
-            .as_str()
-            .filter(|_| entry["spiffeID"]["type"] == "Prefix");
-        let has_no_path = prefix.is_some_and(|prefix| !prefix.trim_start_matches("spiffe://").trim_end_matches('/').contains('/'));
-        has_no_path && entry.as_object().is_some_and(|fields| fields.len() == 1)
+/// Whether a permission allows every caller of a trust domain, for all requests.
+fn allows_everybody(policy: &ParsedPolicy) -> bool {
+    let is_wide = |entry: &PermissionMatch| {
+        let prefix = entry.spiffe_id.as_ref().filter(|id| id.kind == SpiffeIdMatchType::Prefix);
+        let has_no_path = prefix.is_some_and(|id| !id.value.trim_start_matches("spiffe://").trim_end_matches('/').contains('/'));
+        has_no_path && entry.sni.is_none() && !entry.names_requests()
     };
-    entries.as_array().is_some_and(|entries| entries.iter().any(is_wide))
+    PermissionLists::of_policy(policy).allowances().any(|(_, entry)| is_wide(entry))
 }
 
 fn is_limit(timeout: &Value) -> bool {
@@ -62,14 +64,15 @@ pub(crate) fn for_production(catalog: &ResourceCatalog, mesh: &str) -> Vec<Check
     let unnamed: BTreeSet<String> = unnamed
         .map(|proxy| survey.placed(proxy.resource.display_name(), &proxy.resource))
         .collect();
-    let is_permissive = is_permissive(&survey);
+    let modes = AccessPolicies::new(&survey, &[Kind::MeshTLS], None);
     let ports = survey.proxies().iter().filter_map(Proxy::parsed).flat_map(Port::inbounds);
     let permissive: BTreeSet<String> = ports
-        .filter(|(port, _)| is_permissive(port))
+        .filter(|(port, _)| modes.is_permissive(port))
         .map(|(port, _)| port.title(&survey))
         .collect();
-    let mut wide = with_field(Kind::MeshTrafficPermission, "allow", allows_everybody);
-    wide.extend(with_field(Kind::MeshTrafficPermission, "allowWithShadowDeny", allows_everybody));
+    let permissions = survey.policies(Kind::MeshTrafficPermission);
+    let wide = permissions.iter().filter(|policy| allows_everybody(policy));
+    let wide: BTreeSet<String> = wide.map(|policy| survey.title(&policy.resource)).collect();
     let points = [
         (
             unnamed,

@@ -6,22 +6,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{
     Kind, Resource,
-    kind::{
-        dataplane::Dataplane,
-        mesh_service::MeshServicePort,
-        mesh_tls::{self, MeshTls, MtlsMode},
-        mesh_traffic_permission::PermissionConf,
-    },
+    kind::{dataplane::Dataplane, mesh_service::MeshServicePort, mesh_tls::MeshTls},
     labels::{K8S_NAMESPACE, ZONE},
 };
-use ursa_policy::{ParsedResource, ServiceDestination};
+use ursa_policy::{
+    ParsedResource, ServiceDestination,
+    access::{self, AcceptedCallers, PermissionLists, ProxyCertificate},
+};
 use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{
     UNLOCKED, called, callee,
     enforcement::{EnforcementPoint, Entrances},
 };
-use crate::why::{MeshDiagnosisState, is_permissive, targets};
+use crate::why::{MeshDiagnosisState, targets};
 
 /// The ports and workloads of one namespace in one zone.
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -172,21 +170,18 @@ impl Survey<'_> {
             found.map(|(name, ..)| name.clone()).collect()
         };
         let matched = self.state.matched(proxy);
-        let lasting = |kind: Kind| {
-            let rules = matched.inbound.get(section).and_then(|kinds| kinds.get(&kind));
-            let rules = rules.into_iter().flat_map(|rules| rules.iter());
-            rules.filter(move |rule| !self.temporary.contains(&(kind, rule.origin.policy.name.as_str())))
-        };
-        let mut permissions = lasting(Kind::MeshTrafficPermission).filter_map(|rule| rule.conf::<PermissionConf>());
-        let modes = lasting(Kind::MeshTLS).filter_map(|rule| rule.conf::<mesh_tls::TlsConf>()?.mode);
+        let lasts = |kind: Kind, policy: &str| !self.temporary.contains(&(kind, policy));
+        let permissions = PermissionLists::at(&matched, section);
         NamespaceSurveyPort {
             workload: proxy.resource.reported_workload().to_owned(),
             follows: selecting(&[section.to_owned()]),
             service_ports: selecting(&served),
             is_allowed: self.suggested.iter().any(|point| point.selects(proxy, section))
-                || permissions.any(|conf| !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty()),
-            is_open: modes.last() == Some(MtlsMode::Permissive),
-            is_strict: !is_permissive(&matched, section),
+                || permissions
+                    .allowances()
+                    .any(|(policy, _)| lasts(Kind::MeshTrafficPermission, &policy.name)),
+            is_open: access::is_permissive_by(&matched, section, |rule| lasts(Kind::MeshTLS, &rule.origin.policy.name)),
+            is_strict: !AcceptedCallers::at(&matched, proxy, section, ProxyCertificate::Present).include_plain_text(),
             ..NamespaceSurveyPort::default()
         }
     }

@@ -12,7 +12,10 @@ use ursa_model::{
         mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
     },
 };
-use ursa_policy::{ProxyPolicies, select::is_shadow};
+use ursa_policy::{
+    access::{AccessCall, AccessDecision, PortAccess},
+    select::is_shadow,
+};
 use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{
@@ -20,10 +23,7 @@ use super::{
     enforcement::{EnforcementPoint, Entrances},
     namespaces, policy,
 };
-use crate::{
-    inspect::selected,
-    why::{MeshDiagnosisState, allows, is_about},
-};
+use crate::{inspect::selected, why::MeshDiagnosisState};
 
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
@@ -109,15 +109,19 @@ impl EnforcementPoint {
             skipped.insert(reason, port.namespace.clone());
             return None;
         };
-        let some = || self.proxies.iter().take(MAX_PROXIES);
-        let matched: Vec<ProxyPolicies> = some().map(|(proxy, _)| state.picture.matched(proxy)).collect();
+        let some = self.proxies.iter().take(MAX_PROXIES);
+        let ports = Vec::from_iter(
+            some.map(|(proxy, section)| PortAccess::new(&state.matched(proxy), section, state.accepts(proxy, section), true)),
+        );
         let (mut allowed, mut notes) = (BTreeMap::new(), Vec::new());
         for ((id, sni), (calls, workloads)) in &self.callers {
             let workloads = workloads.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-            if !some()
-                .zip(&matched)
-                .all(|((proxy, section), matched)| allows(state, proxy, matched, section, id, sni))
-            {
+            // A denial of some requests wins over the suggestion too, but a narrower `allow` would lose its effect.
+            let is_allowed = |port: &PortAccess| match port.decide(AccessCall::new(id, sni)) {
+                AccessDecision::Depends { allowed, .. } => allowed.is_empty(),
+                decision => decision.lets_some_in(),
+            };
+            if !ports.iter().all(is_allowed) {
                 let reason = format!(
                     "{workloads} called {port} {calls} times, and the present permissions refuse {id}, or allow only some of its requests"
                 );
@@ -164,7 +168,7 @@ fn unused(state: &MeshDiagnosisState<'_>, entrances: &BTreeMap<CalledServicePort
         let ids = by_id
             .range(first..)
             .take_while(|(id, _)| if is_exact { **id == first } else { id.starts_with(first) });
-        let mut calls = ids.flat_map(|(id, calls)| calls.iter().filter(move |(sni, _)| is_about(rule, id, sni)));
+        let mut calls = ids.flat_map(|(id, calls)| calls.iter().filter(move |(sni, _)| AccessCall::new(id, sni).is_caller_of(rule)));
         calls.any(|(_, entrance)| {
             entrance
                 .proxies

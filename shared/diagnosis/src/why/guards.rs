@@ -4,12 +4,12 @@ use ursa_model::{
     Kind,
     kind::{common::selected, mesh_jwt, mesh_traffic_permission::PermissionConf},
 };
-use ursa_policy::{ProxyPolicies, policy::GUARD_KINDS};
+use ursa_policy::{ProxyPolicies, access::PermissionLists, policy::GUARD_KINDS};
 
 use super::called::{ServingProxy, Target};
 use crate::{
     CheckFinding, CheckStatus,
-    hazards::{Authorization, Denials, Entrance, MeshCheckCache, Outcome, Port, checks_tokens, is_http},
+    hazards::{Authorization, Entrance, MeshCheckCache, Outcome, Port, checks_tokens, is_http},
 };
 
 /// The effect of one port's guards on a call.
@@ -17,6 +17,8 @@ use crate::{
 pub(super) struct Guards {
     /// Whether the proxy handles the port as HTTP.
     pub(super) is_http: bool,
+    /// Whether an authorization service needs normalized paths.
+    pub(super) reads_paths: bool,
     /// Why a guard refuses every call.
     pub(super) refusal: Option<CheckFinding>,
     /// Why a guard lets calls pass without checking them.
@@ -51,6 +53,7 @@ pub(super) fn of(survey: &MeshCheckCache, matched: &ProxyPolicies, target: &Targ
     let checks = authorizations(survey, matched, &port);
     let mut guards = Guards {
         is_http,
+        reads_paths: is_http && !checks.is_empty(),
         ..Guards::default()
     };
     let rules = |kind: Kind| {
@@ -79,11 +82,9 @@ pub(super) fn of(survey: &MeshCheckCache, matched: &ProxyPolicies, target: &Targ
             .and_then(|rules| rules.iter().last())
             .map(|rule| format!("MeshJWT {}", rule.origin.policy.name));
         let guard = jwt.or_else(|| checks.first().map(|check| format!("The external authorization of {}", check.title)));
-        let mut permissions = rules(Kind::MeshTrafficPermission).into_iter().flat_map(|rules| rules.iter());
-        let denial = permissions
-            .find(|rule| rule.conf::<Denials>().is_some_and(|denials| denials.apply_to_plain_text()))
-            .filter(|_| port.lacks_identity(survey));
-        let guard = guard.or_else(|| denial.map(|rule| format!("MeshTrafficPermission {}", rule.origin.policy.name)));
+        let lists = PermissionLists::at(matched, &port.section).denials_of_everybody();
+        let denial = lists.denials().next().filter(|_| port.lacks_identity(survey));
+        let guard = guard.or_else(|| denial.map(|(policy, _)| format!("MeshTrafficPermission {}", policy.name)));
         let is_closed = survey.closes(&port);
         let finding = guard.and_then(|guard| survey.unguarded(&guard, &[port]));
         match is_closed {

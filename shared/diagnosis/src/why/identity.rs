@@ -11,13 +11,13 @@ use ursa_model::{
         mesh_trust::MeshTrust,
     },
 };
-use ursa_policy::ParsedResource;
+use ursa_policy::{ParsedResource, access::AcceptedCallers};
 
 use super::{
     CallFinding, CallStep,
     called::Target,
     mesh::{MeshDiagnosisState, Security, listed},
-    permission::{MAX_PROXIES, takes_plain_text},
+    permission::MAX_PROXIES,
 };
 
 const NO_IDENTITY: &str =
@@ -25,8 +25,13 @@ const NO_IDENTITY: &str =
 
 pub(super) fn of_caller(state: &MeshDiagnosisState<'_>, caller: &ParsedResource<Dataplane>, target: &Target<'_>) -> CallFinding {
     let (name, title) = (caller.resource.display_name(), &target.title);
-    let is_certified =
-        |proxy: &ParsedResource<Dataplane>| matches!(state.security(proxy), Security::Certificate(_)) && !takes_plain_text(state, proxy);
+    let target_port = target.member.map(|(_, port)| port.target());
+    let is_certified = |proxy: &ParsedResource<Dataplane>| {
+        let inbounds = proxy.spec.networking.inbound.iter();
+        let mut called = inbounds.filter(|inbound| target_port.as_ref().is_none_or(|port| inbound.serves(port)));
+        matches!(state.security(proxy), Security::Certificate(_))
+            && called.any(|inbound| state.accepts(proxy, &inbound.section()) == AcceptedCallers::Certified)
+    };
     let asks = target.is_other_zone || target.is_outside() || target.proxies.iter().take(MAX_PROXIES).any(|proxy| is_certified(proxy));
     match state.security(caller) {
         Security::None if asks => {

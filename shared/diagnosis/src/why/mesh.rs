@@ -16,7 +16,11 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{DestinationPort, ParsedResource, ProxyPolicies, identity};
+use ursa_policy::{
+    DestinationPort, ParsedResource, ProxyPolicies,
+    access::{AcceptedCallers, ProxyCertificate},
+    identity,
+};
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CalledServicePort, TrafficEdge};
 
@@ -119,6 +123,20 @@ impl<'a> MeshDiagnosisState<'a> {
         let mut known = self.matched.lock();
         let entry = known.entry(proxy.resource.name().to_owned());
         entry.or_insert_with(|| Arc::new(self.picture.matched(proxy))).clone()
+    }
+
+    /// Returns the callers that can connect to an inbound or listener of a proxy.
+    pub(crate) fn accepts(&self, proxy: &ParsedResource<Dataplane>, section: &str) -> AcceptedCallers {
+        let certificate = match self.security(proxy) {
+            Security::Certificate(_) | Security::Missing(_) => ProxyCertificate::Present,
+            // Kuma's own proxies ignore their permissions without a certificate.
+            Security::None if labels::is_stand_in(&proxy.resource.labels) => ProxyCertificate::NotUsed,
+            Security::None => {
+                let trusts = self.catalog.list_in(Kind::MeshTrust, self.mesh);
+                ProxyCertificate::absent(identity::are_used(!self.identities.is_empty(), &trusts))
+            }
+        };
+        AcceptedCallers::at(&self.matched(proxy), proxy, section, certificate)
     }
 
     /// Returns a proxy that makes the calls of an edge, and the port that it calls.
@@ -240,9 +258,12 @@ impl<'a> MeshDiagnosisState<'a> {
         if let Some(unseen) = in_force.filter(|i| i.spec.is_spire() || is_unseen) {
             return named(unseen);
         }
+        // An insight keeps the last certificate after its identity has stopped selecting the proxy.
+        let in_force = in_force.filter(|identity| identity.spec.provider.is_some());
+        let is_current = |issuer: &str| in_force.is_some() || (first.spec.provider.is_some() && first.kri().to_string() == issuer);
         let issued = self.insight(&proxy.resource).and_then(|insight| insight.mtls);
-        let Some(issued) = issued.filter(|issued| !issued.issued_backend.is_empty()) else {
-            return match in_force.filter(|i| i.spec.provider.is_some()) {
+        let Some(issued) = issued.filter(|issued| !issued.issued_backend.is_empty() && is_current(&issued.issued_backend)) else {
+            return match in_force {
                 None => Security::None,
                 Some(identity) => Security::Missing(format!(
                     "MeshIdentity {} selects it and has issued no certificate to it{}",

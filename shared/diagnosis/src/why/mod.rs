@@ -57,7 +57,6 @@ pub use cut_off::{RevocationEffect, after_key_removal, after_revocation};
 pub(crate) use follow::is_let_in;
 pub use mesh::MeshDiagnosisState;
 pub(crate) use outside::has_address;
-pub(crate) use permission::{allows, is_about, is_permissive};
 pub use zone_copies::{add_zone_copies, zones_on_path};
 
 /// The steps of a call, in order.

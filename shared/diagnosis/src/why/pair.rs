@@ -16,19 +16,23 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         mesh_service::is_behind,
-        mesh_traffic_permission::{MeshTrafficPermission, PermissionConf, PermissionMatch},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
     },
     labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, UNIVERSAL, WORKLOAD},
     read::nearest,
 };
-use ursa_policy::{ParsedResource, ServiceDestination, select::has_labels};
+use ursa_policy::{
+    ParsedResource, ServiceDestination,
+    access::{AccessCall, PermissionLists},
+    select::has_labels,
+};
 use ursa_state::ControlPlaneRole;
 
 use self::denial::DenialName;
 pub(crate) use self::{denial::ShutOutCallers, service::ServiceName};
 use super::{
     mesh::{MeshDiagnosisState, listed},
-    permission::{MAX_PROXIES, is_about, rules},
+    permission::MAX_PROXIES,
     targets,
 };
 use crate::evidence;
@@ -200,9 +204,7 @@ impl CallerServicePair {
         warnings: &mut BTreeSet<String>,
     ) -> Result<(ServiceName<'s>, BTreeSet<Selection>), String> {
         let name = ServiceName::read(state, &self.service)?;
-        let selections = name.selections(state, warnings, &|service, proxies| {
-            targets::labels_of(service, proxies.iter().map(|proxy| &*proxy.resource))
-        });
+        let selections = name.selections(state, warnings, self.denies);
         if selections.is_empty() {
             return Err(self.unserved());
         }
@@ -217,11 +219,7 @@ impl CallerServicePair {
         let (caller, ids) = self.identities(state, found)?;
         let (name, selections) = self.selections(state, &mut found.warnings)?;
         let service = &name.full;
-        // Releases before 0.7 copied the selector, and stored a denial under the name of the permission. That one is replaced too.
-        let earlier = name.earlier_selections(state);
-        let is_stored = |one: &&Selection| stored(state, &one.policy_name(&caller, service)).is_some();
-        let all = selections.iter().chain(earlier.iter().filter(is_stored));
-        let named: BTreeMap<String, &Selection> = all.map(|one| (one.policy_name(&caller, service), one)).collect();
+        let named: BTreeMap<String, &Selection> = selections.iter().map(|one| (one.policy_name(&caller, service), one)).collect();
         for (name, selection) in &named {
             let denying = selection.denying(state, &ids).into_iter();
             found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
@@ -369,29 +367,38 @@ impl Selection {
         selected.take(MAX_PROXIES)
     }
 
-    /// Returns the rules of each selected inbound, with the names of their policies.
-    fn rules_by_inbound(&self, state: &MeshDiagnosisState<'_>) -> Vec<Vec<(String, PermissionConf)>> {
-        let mut all = Vec::new();
-        for proxy in self.proxies(state) {
-            let matched = state.matched(proxy);
-            let sections = matched
-                .inbound
-                .keys()
-                .filter(|section| self.section.as_ref().is_none_or(|own| own == *section));
-            all.extend(sections.map(|section| rules(&matched, section).map(|(policy, conf)| (policy.clone(), conf)).collect()));
-        }
-        all
+    /// Yields the selected inbounds and listeners, each with its proxy.
+    fn ports<'s>(&'s self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = (&'s Proxy, String)> {
+        let all = self.proxies(state).flat_map(|proxy| {
+            let sections = Vec::from_iter(state.matched(proxy).inbound.keys().cloned());
+            sections.into_iter().map(move |section| (&**proxy, section))
+        });
+        all.filter(|(_, section)| self.section.as_ref().is_none_or(|own| own == section))
+    }
+
+    /// Yields the permissions of each selected port.
+    fn permissions<'s>(&'s self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = PermissionLists> {
+        self.ports(state)
+            .map(|(proxy, section)| PermissionLists::at(&state.matched(proxy), &section))
+    }
+
+    /// Returns the calls that the caller with this SPIFFE ID makes here.
+    fn call<'s>(&'s self, id: &'s str) -> AccessCall<'s> {
+        AccessCall::new(id, self.sni.as_deref().unwrap_or_default())
     }
 
     /// Whether an entry of a permission is about one of the `ids` here.
     fn is_about(&self, entry: &PermissionMatch, ids: &BTreeSet<String>) -> bool {
-        ids.iter().any(|id| is_about(entry, id, self.sni.as_deref().unwrap_or_default()))
+        ids.iter().any(|id| self.call(id).is_caller_of(entry))
     }
 
     /// Returns the names of the policies by which a selected proxy denies all calls of one of the `ids`.
     fn denying(&self, state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
-        let denies = |conf: &PermissionConf| conf.deny.iter().any(|entry| !entry.names_requests() && self.is_about(entry, ids));
-        let rules = self.rules_by_inbound(state).into_iter().flatten();
-        rules.filter(|(_, conf)| denies(conf)).map(|(policy, _)| policy).collect()
+        let mut names = BTreeSet::new();
+        for lists in self.permissions(state) {
+            let denying = ids.iter().flat_map(|id| lists.denying(self.call(id)));
+            names.extend(denying.map(|policy| policy.name.clone()));
+        }
+        names
     }
 }

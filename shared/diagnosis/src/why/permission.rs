@@ -1,18 +1,19 @@
-//! Checks whether the called proxies allow the caller, and which MeshTrafficPermission decides it. Source: Kuma,
-//! `pkg/plugins/policies/meshtrafficpermission`: any `deny` wins over every `allow`, and without an `allow` every caller is denied.
+//! Explains whether the called proxies allow the caller, and which MeshTrafficPermission decides it. [`PortAccess`] makes the decision.
 
 use serde_json::json;
 use ursa_model::{
-    Kind,
+    Kind, Kri,
     kind::{
         dataplane::Dataplane,
-        mesh_service::is_behind,
-        mesh_tls::{self, MtlsMode},
-        mesh_traffic_permission::{DENIAL, PermissionConf, PermissionMatch, RequestPathMatch},
+        mesh_service::{MeshServiceStatus, TlsReadiness, is_behind},
+        mesh_traffic_permission::{DENIAL, PermissionMatch},
     },
     labels::WORKLOAD,
 };
-use ursa_policy::{ParsedResource, ProxyPolicies};
+use ursa_policy::{
+    ParsedResource,
+    access::{AcceptedCallers, AccessCall, AccessDecision, PermissionLists, PortAccess},
+};
 
 use super::{
     CallFinding, CallStep,
@@ -44,6 +45,10 @@ enum Decision {
     Unproven,
     /// The proxy accepts no calls at all, for this reason.
     Closed(String),
+    /// The proxy has no certificate, and a permission restricts the callers of its port.
+    Uncertified,
+    /// The proxy has no certificate, and the caller uses TLS for its service.
+    Unencrypted,
     /// The permissions allow the caller, but a guard refuses every call.
     Blocked(crate::CheckFinding),
     /// The permissions allow the caller, and a guard lets its calls pass without checking them.
@@ -53,50 +58,6 @@ enum Decision {
 impl Decision {
     fn lets_in(&self) -> bool {
         matches!(self, Self::Allowed(_) | Self::Limited(_) | Self::Everybody | Self::Unchecked(_))
-    }
-}
-
-/// The call that permissions are evaluated for.
-#[derive(Clone, Copy)]
-struct Call<'a> {
-    id: &'a str,
-    sni: &'a str,
-    /// Whether the called inbound uses HTTP, so that the proxy can authorize individual requests.
-    is_http: bool,
-    /// The path of the request, if the user named one.
-    path: Option<&'a str>,
-}
-
-/// Whether one allow or deny entry of a permission matches none, some or all of a caller's requests.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Coverage {
-    None,
-    Some,
-    All,
-}
-
-impl Call<'_> {
-    fn covered_by(self, entry: &PermissionMatch, denies: bool) -> Coverage {
-        if !is_about(entry, self.id, self.sni) || (entry.names_requests() && !self.is_http && !denies) {
-            return Coverage::None;
-        }
-        if !self.is_http {
-            return Coverage::All;
-        }
-        let covers = |mut wanted: RequestPathMatch, path: &str| {
-            if !denies {
-                return wanted.covers(&request::decode(path));
-            }
-            wanted.value = wanted.value.trim_end_matches('/').to_ascii_lowercase();
-            let path = request::decode(&request::without_parameters(path));
-            wanted.covers(&path.trim_end_matches('/').to_ascii_lowercase())
-        };
-        match entry.request_path().map(|wanted| self.path.map(|path| covers(wanted, path))) {
-            Some(Some(false)) => Coverage::None,
-            Some(None) => Coverage::Some,
-            _ if entry.method.is_some() => Coverage::Some,
-            _ => Coverage::All,
-        }
     }
 }
 
@@ -114,10 +75,9 @@ pub(super) fn check(
         Security::Certificate(id) => Some(id),
         Security::None | Security::Missing(_) => None,
     };
-    let call = Call {
+    let call = AccessCall {
         id: id.as_deref().unwrap_or_default(),
         sni: &target.sni,
-        is_http: target.backend.port.is_http_like(),
         path,
     };
     let decisions = served.iter().take(MAX_PROXIES);
@@ -171,9 +131,9 @@ fn refused(
     target: &Target<'_>,
     by: &ServingProxy,
     refusal: &Decision,
-    call: Call<'_>,
+    call: AccessCall<'_>,
 ) -> CallFinding {
-    let Call { id, path, .. } = call;
+    let AccessCall { id, path, .. } = call;
     let at = path.map(|path| format!(" at {path}")).unwrap_or_default();
     let (name, caller_name) = (by.proxy.resource.display_name(), caller.resource.display_name());
     let failed = |message: String, advice: String| CallFinding::failed(CallStep::Permission, message, advice);
@@ -205,6 +165,20 @@ fn refused(
                 target.zone
             ),
         ),
+        Decision::Uncertified => failed(
+            format!(
+                "{name} refuses every connection: a MeshTrafficPermission selects its port, and it has no certificate to check callers"
+            ),
+            format!(
+                "Let a MeshIdentity select it; `ursactl get meshidentities` at the control plane of zone {} says whether that can issue. \
+                 To let everybody in, run `ursactl allow outside SERVICE`",
+                target.zone
+            ),
+        ),
+        Decision::Unencrypted => failed(
+            format!("{name} has no certificate, and {caller_name} calls {} with TLS", target.title),
+            "Let a MeshIdentity select all proxies of the service".to_owned(),
+        ),
         Decision::Blocked(guard) => CallFinding {
             is_retried: true,
             ..failed(guard.message.clone(), guard.advice.clone())
@@ -228,38 +202,40 @@ fn decide(
     survey: &MeshCheckCache,
     target: &Target<'_>,
     served: &ServingProxy,
-    call: Call<'_>,
+    call: AccessCall<'_>,
     void: &[String],
 ) -> Decision {
-    let has_identity = match state.security(&served.proxy) {
-        Security::None => false,
-        Security::Missing(why) => return Decision::Closed(why),
-        Security::Certificate(_) => true,
-    };
+    if let Security::Missing(why) = state.security(&served.proxy) {
+        return Decision::Closed(why);
+    }
     let matched = state.matched(&served.proxy);
     let guards = guards::of(survey, &matched, target, served, void);
-    let names_paths = |(_, conf): (_, PermissionConf)| {
-        let allowing = conf.allow.iter().chain(&conf.allow_with_shadow_deny).filter(|_| has_identity);
-        let mut entries = conf.deny.iter().chain(allowing);
-        conf.external_auth.is_some() || entries.any(|entry| entry.request_path().is_some())
-    };
-    let checks_paths = guards.is_http && rules(&matched, &served.section).any(names_paths);
+    let access = PortAccess::new(
+        &matched,
+        &served.section,
+        state.accepts(&served.proxy, &served.section),
+        guards.is_http,
+    );
+    let checks_paths = access.reads_paths() || guards.reads_paths;
     let path = match call.path.filter(|_| checks_paths).map(request::protect).transpose() {
         Ok(path) => path,
         Err(what) => return Decision::BadPath(what),
     };
-    let call = Call {
-        is_http: guards.is_http,
-        path: path.as_deref().or(call.path),
-        ..call
+    let path = path.as_deref().or(call.path);
+    // Sidecars choose TLS or plain text for a whole service, by its status.
+    let status = target
+        .member
+        .and_then(|(service, _)| service.resource.status::<MeshServiceStatus>().ok()?.tls.status);
+    let id = match (status, access.accepts) {
+        (Some(TlsReadiness::Ready), AcceptedCallers::PlainText) if !call.id.is_empty() => return Decision::Unencrypted,
+        (Some(TlsReadiness::NotReady), AcceptedCallers::CertifiedOrPlainText) if !target.is_other_zone => "",
+        _ => call.id,
     };
-    let decision = match (has_identity, call.id) {
-        (true, "") if !is_permissive(&matched, &served.section) => Decision::Unproven,
-        (true, "") | (false, _) => evaluate(&matched, &served.section, Call { id: "", sni: "", ..call }, guards.deciders),
-        (true, _) => evaluate(&matched, &served.section, call, guards.deciders),
-    };
+    let decision = explain(access.decide(AccessCall { id, path, ..call }), guards.deciders);
     match (guards.refusal, guards.gap) {
-        (Some(refusal), _) if decision.lets_in() => Decision::Blocked(refusal),
+        (Some(refusal), _) if decision.lets_in() || (call.id.is_empty() && matches!(decision, Decision::Denied(_)) && !access.is_http) => {
+            Decision::Blocked(refusal)
+        }
         (_, Some(mut gap)) if decision.lets_in() => {
             if let Decision::Limited(limits) = decision {
                 gap.message += &format!(". Only some requests pass: {limits}");
@@ -281,88 +257,35 @@ pub(super) fn lets_outside_in(state: &MeshDiagnosisState<'_>, port: &ursa_traffi
         .filter(|proxy| is_behind(&service.resource, &service.spec.selector, &proxy.resource));
     behind.take(MAX_PROXIES).all(|proxy| {
         let matched = state.matched(proxy);
-        let mut all = matched.inbound.keys().flat_map(|section| rules(&matched, section));
-        all.all(|(_, conf)| !conf.deny.iter().any(|entry| is_about(entry, "", "")))
+        let mut sections = matched.inbound.keys();
+        sections.all(|section| {
+            PermissionLists::at(&matched, section)
+                .denials_of_everybody()
+                .denials()
+                .next()
+                .is_none()
+        })
     })
 }
 
-/// Whether a proxy's permissions allow a caller at one of its inbounds or listeners. Entries with a condition on the request, such as a
-/// path or method, are ignored. `matched` holds the proxy's policies.
-pub(crate) fn allows(
-    state: &MeshDiagnosisState<'_>,
-    proxy: &ParsedResource<Dataplane>,
-    matched: &ProxyPolicies,
-    section: &str,
-    id: &str,
-    sni: &str,
-) -> bool {
-    let names_it = |entry: &PermissionMatch| !entry.names_requests() && is_about(entry, id, sni);
-    let (mut is_allowed, mut is_denied) = (false, false);
-    for (_, conf) in rules(matched, section) {
-        is_allowed |= conf.allow.iter().chain(&conf.allow_with_shadow_deny).any(names_it);
-        is_denied |= conf.deny.iter().any(names_it);
+/// Describes a decision. `deciders` has a sentence for each MeshJWT and authorization service that the proxy asks afterwards.
+fn explain(decision: AccessDecision, deciders: Vec<String>) -> Decision {
+    let sentences = |verb: &str, entries: &[(Kri, PermissionMatch)]| {
+        let sentence =
+            |(policy, entry): &(Kri, PermissionMatch)| format!("MeshTrafficPermission {} {verb} {}", policy.name, entry.requests());
+        Vec::from_iter(entries.iter().map(sentence))
+    };
+    match decision {
+        AccessDecision::Closed => Decision::Uncertified,
+        AccessDecision::NeedsCertificate => Decision::Unproven,
+        AccessDecision::Denied(policy) => Decision::Denied(policy.name),
+        AccessDecision::NotAllowed => Decision::Unlisted,
+        AccessDecision::Allowed(_) if !deciders.is_empty() => Decision::Limited(listed(deciders)),
+        AccessDecision::Allowed(by) => by.map_or(Decision::Everybody, |policy| Decision::Allowed(policy.name)),
+        AccessDecision::Depends { allowed, denied } => Decision::Limited(listed(
+            [sentences("allows", &allowed), sentences("denies", &denied), deciders].concat(),
+        )),
     }
-    (is_allowed && !is_denied) || state.security(proxy) == Security::None
-}
-
-/// The rules of the MeshTrafficPermissions for one inbound or listener, each with the name of its policy.
-pub(super) fn rules<'a>(matched: &'a ProxyPolicies, section: &str) -> impl Iterator<Item = (&'a String, PermissionConf)> {
-    let rules = matched
-        .inbound
-        .get(section)
-        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission));
-    let rules = rules.into_iter().flat_map(|rules| rules.iter());
-    rules.filter_map(|rule| Some((&rule.origin.policy.name, rule.conf()?)))
-}
-
-/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. For such a caller, a deny entry applies only if
-/// it has a condition on the HTTP request, such as a path or method. `deciders` describes the authorization services that the proxy asks.
-fn evaluate(matched: &ProxyPolicies, section: &str, call: Call<'_>, deciders: Vec<String>) -> Decision {
-    let is_anonymous = call.id.is_empty();
-    let mut allowing = is_anonymous.then_some(Decision::Everybody);
-    let (mut allowed, mut limits) = (Vec::new(), Vec::new());
-    for (policy, conf) in rules(matched, section).filter(|_| call.is_http || !is_anonymous) {
-        for entry in &conf.deny {
-            match call.covered_by(entry, true) {
-                Coverage::All => return Decision::Denied(policy.clone()),
-                Coverage::Some => limits.push(format!("MeshTrafficPermission {policy} denies {}", entry.requests())),
-                Coverage::None => {}
-            }
-        }
-        for entry in conf.allow.iter().chain(&conf.allow_with_shadow_deny) {
-            match call.covered_by(entry, false) {
-                Coverage::All => drop(allowing.get_or_insert_with(|| Decision::Allowed(policy.clone()))),
-                Coverage::Some => allowed.push(format!("MeshTrafficPermission {policy} allows {}", entry.requests())),
-                Coverage::None => {}
-            }
-        }
-    }
-    limits.extend(deciders);
-    match allowing {
-        Some(decision) if limits.is_empty() => decision,
-        Some(_) => Decision::Limited(listed(limits.iter().map(String::as_str))),
-        None if allowed.is_empty() => Decision::Unlisted,
-        None => Decision::Limited(listed(allowed.iter().chain(&limits).map(String::as_str))),
-    }
-}
-
-/// Whether an entry of an allow or deny list matches some requests of this caller.
-pub(crate) fn is_about(matching: &PermissionMatch, id: &str, sni: &str) -> bool {
-    let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| wanted.matches(id));
-    !matching.is_empty() && is_caller && matching.sni.as_ref().is_none_or(|wanted| wanted.value == sni)
-}
-
-/// Whether a MeshTLS lets callers without a certificate into an inbound.
-pub(crate) fn is_permissive(matched: &ProxyPolicies, section: &str) -> bool {
-    let rules = matched.inbound.get(section).and_then(|kinds| kinds.get(&Kind::MeshTLS));
-    let conf = rules.and_then(|rules| rules.for_all::<mesh_tls::TlsConf>());
-    conf.and_then(|conf| conf.mode) == Some(MtlsMode::Permissive)
-}
-
-/// Whether a MeshTLS lets callers without a certificate into every inbound of a proxy.
-pub(super) fn takes_plain_text(state: &MeshDiagnosisState<'_>, proxy: &ParsedResource<Dataplane>) -> bool {
-    let matched = state.matched(proxy);
-    !matched.inbound.is_empty() && matched.inbound.keys().all(|section| is_permissive(&matched, section))
 }
 
 /// An example policy that allows only this caller to call this target.

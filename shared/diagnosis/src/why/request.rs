@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
-
 /// A request's path, query and timeout. Its method and headers are never known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Request {
@@ -84,15 +82,4 @@ pub(super) fn protect(path: &str) -> Result<String, &'static str> {
         return Err("a path that servers read in different ways");
     }
     Ok(path)
-}
-
-/// Decodes all escapes of a path. A permission's path matches with and without them.
-pub(super) fn decode(path: &str) -> String {
-    percent_decode_str(path).decode_utf8_lossy().into_owned()
-}
-
-/// Removes the parameters that follow a semicolon in each segment. A denial ignores them.
-pub(super) fn without_parameters(path: &str) -> String {
-    let segments = path.split('/').map(|segment| segment.split(';').next().unwrap_or_default());
-    Vec::from_iter(segments).join("/")
 }

@@ -367,7 +367,12 @@ fn caller_needs_an_identity_if_the_server_requires_mtls() {
     mesh.delete(Kind::MeshTrust, "trust-east");
     mesh.observe(Kind::DataplaneInsight, "backend-east", Labels::new(), plain.clone());
     let never_issued = mesh.why("frontend", "backend");
-    assert!(problems(&never_issued).is_empty(), "it is not in force: {:#?}", never_issued.steps);
+    ends(
+        &never_issued,
+        CallStep::Permission,
+        "refuses every connection",
+        "Let a MeshIdentity select it",
+    );
     mesh.delete(Kind::MeshIdentity, "identity");
     let explanation = mesh.why("frontend", "backend");
     assert!(problems(&explanation).is_empty(), "all is in plain text: {:#?}", explanation.steps);

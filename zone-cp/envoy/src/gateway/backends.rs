@@ -140,7 +140,7 @@ impl<'a> Backends<'a> {
                 .unwrap_or_else(|_| ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT)),
             routes: None,
             sni: None,
-            is_open: false,
+            access: ursa_policy::access::PortAccess::default(),
             at_gateway: true,
         };
         policy::outside(builder.matched, &only_port(&destination)?, &mut way);

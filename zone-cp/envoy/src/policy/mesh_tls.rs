@@ -1,59 +1,15 @@
-//! MeshTLS: whether an inbound accepts plaintext, and the TLS versions and ciphers between proxies.
+//! MeshTLS: the TLS versions and ciphers between proxies. [`ursa_policy::access`] decides whether an inbound accepts plain text.
 //! Source: Kuma, `pkg/plugins/policies/meshtls/plugin`; Envoy, `extensions/transport_sockets/tls/v3/common.proto`.
 
 use std::sync::Arc;
 
 use ursa_model::{
     Kind,
-    kind::{
-        common::TargetKind,
-        dataplane::Dataplane,
-        mesh_external_service::TlsVersion,
-        mesh_tls::{MtlsMode, TlsConf},
-    },
-    service_labels::is_pod,
+    kind::{common::TargetKind, mesh_external_service::TlsVersion, mesh_tls::TlsConf},
 };
-use ursa_policy::{InboundRules, ParsedPolicy, ParsedResource, PolicyIndex, ProxyPolicies};
+use ursa_policy::{ParsedPolicy, PolicyIndex, ProxyPolicies};
 
-use super::{Effect, Inbound};
 use crate::plan::tls::TlsParams;
-
-pub(super) struct MeshTls;
-
-impl Effect for MeshTls {
-    fn kind(&self) -> Kind {
-        Kind::MeshTLS
-    }
-
-    /// Applies the permissive mode to an inbound. An egress ignores it, and always requires mutual TLS.
-    fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        inbound.is_open = is_permissive(rules) && inbound.chain.tls.is_some() && inbound.sni.is_none();
-    }
-}
-
-fn is_permissive(rules: &InboundRules) -> bool {
-    rules.for_all::<TlsConf>().and_then(|conf| conf.mode) == Some(MtlsMode::Permissive)
-}
-
-/// Whether a port that no service leads to accepts calls without the mesh's TLS. It does if all ports of services do, unless a policy sets
-/// the mode of its `section`.
-pub(crate) fn takes_plain_text(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: Option<&str>) -> bool {
-    let mode = |section: &str| matched.inbound.get(section)?.get(&Kind::MeshTLS)?.for_all::<TlsConf>()?.mode;
-    if let Some(own) = section.and_then(mode) {
-        return own == MtlsMode::Permissive;
-    }
-    let ignored = proxy
-        .spec
-        .networking
-        .inbound
-        .iter()
-        .filter(|inbound| inbound.is_ignored() && is_pod(&proxy.resource));
-    let ignored = Vec::from_iter(ignored.map(|inbound| inbound.section()));
-    matched
-        .inbound
-        .keys()
-        .all(|section| ignored.contains(section) || mode(section) == Some(MtlsMode::Permissive))
-}
 
 impl TlsParams {
     /// Returns the TLS versions and ciphers. Only mesh-wide policies can set them, so they are the same for all inbounds.

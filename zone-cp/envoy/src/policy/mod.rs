@@ -94,11 +94,12 @@ pub(super) trait Effect: Sync {
     fn outside(&self, _rules: &OutboundResourceRules, _to: &DestinationPort<'_>, _way: &mut Inbound) {}
 }
 
-/// The effects of all policy kinds, except these eight:
+/// The effects of all policy kinds, except these nine:
 ///
 /// - MeshGateway builds listeners ([`super::gateway`]).
 /// - MeshHTTPRoute and MeshTCPRoute build the routes that effects change ([`http_route`], [`tcp_route`]).
 /// - MeshPassthrough handles a machine's other connections ([`passthrough`]).
+/// - MeshTLS decides which filter chains an inbound has ([`mesh_tls`]).
 /// - MeshTrace changes all listeners ([`trace`]).
 /// - MeshMetric builds its own listeners ([`metric`]).
 /// - MeshJWT also needs the providers' key sets ([`jwt`]).
@@ -113,7 +114,6 @@ pub(super) static EFFECTS: &[&dyn Effect] = &[
     &fault_injection::FaultInjections,
     &health_check::HealthChecks,
     &load_balancing::LoadBalancing,
-    &mesh_tls::MeshTls,
     &access_log::AccessLogs,
 ];
 
@@ -129,8 +129,8 @@ pub(super) struct Inbound {
     pub(super) routes: Option<RouteConfig>,
     /// The SNI of all connections, if this is a zone egress' chain for an external service.
     pub(super) sni: Option<String>,
-    /// Whether callers without the mesh's TLS are accepted too.
-    pub(super) is_open: bool,
+    /// Who gets in.
+    pub(super) access: ursa_policy::access::PortAccess,
     /// Whether the inbound is a listener of a gateway.
     pub(super) at_gateway: bool,
 }
@@ -272,7 +272,14 @@ mod made {
             ip: [127, 0, 0, 1].into(),
             port: 80,
         };
-        super::super::inbound::made(&matched(policies), "http", protocol, Some(tls), application)
+        super::super::inbound::made(
+            &matched(policies),
+            "http",
+            protocol,
+            Some(tls),
+            ursa_policy::access::AcceptedCallers::Certified,
+            application,
+        )
     }
 
     /// Returns the forwarding action of each route of an inbound, with the SPIFFE ID that the route matches.
@@ -333,6 +340,7 @@ mod tests {
             Kind::MeshJWT,
             Kind::MeshGateway,
             Kind::MeshProxyPatch,
+            Kind::MeshTLS,
         ]);
         assert_eq!(effects, kinds);
         let page = include_str!("../../../../docs/reference/policies.md");

@@ -1,6 +1,6 @@
 //! Decides which endpoints without a sidecar get calls from the mesh. This module does no I/O.
 //!
-//! Invariant: an endpoint is called in plain text only at a port that would accept plain text if the endpoint had a sidecar. So either no
+//! Invariant: an endpoint is called in plain text only at a port whose TLS mode would allow that if the endpoint had a sidecar. So either no
 //! MeshIdentity selects its labels, or a MeshTLS with the mode `Permissive` does.
 
 use std::{
@@ -18,11 +18,14 @@ use ursa_model::{
         dataplane::{Dataplane, DataplaneInbound},
         mesh_identity::MeshIdentity,
         mesh_service::{PlainEndpoint, UnmeshedEndpoints},
-        mesh_tls::{MtlsMode, TlsConf},
     },
     service_labels::TOPOLOGY,
 };
-use ursa_policy::{DestinationIndex, ParsedResource, PolicyIndex, identity, match_proxy};
+use ursa_policy::{
+    DestinationIndex, ParsedResource, PolicyIndex,
+    access::{AcceptedCallers, ProxyCertificate},
+    identity, match_proxy,
+};
 use ursa_state::StoreView;
 
 use super::{
@@ -70,16 +73,13 @@ impl Rules {
             .as_ref()
             .is_none_or(|all| !identity::selecting(all, proxy).is_empty());
         let matched = match_proxy(&self.policies, &DestinationIndex::default(), proxy, proxy.resource.mesh());
-        let mode = |inbound: &DataplaneInbound| {
-            matched
-                .inbound
-                .get(&inbound.section())?
-                .get(&Kind::MeshTLS)?
-                .for_all::<TlsConf>()?
-                .mode
+        let certificate = if has_identity {
+            ProxyCertificate::Present
+        } else {
+            ProxyCertificate::NotUsed
         };
         let inbounds = proxy.spec.networking.inbound.iter();
-        let open = inbounds.filter(|inbound| !has_identity || mode(inbound) == Some(MtlsMode::Permissive));
+        let open = inbounds.filter(|inbound| AcceptedCallers::at(&matched, proxy, &inbound.section(), certificate).include_plain_text());
         open.map(|inbound| inbound.port).collect()
     }
 }

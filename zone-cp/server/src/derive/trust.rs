@@ -65,7 +65,7 @@ pub fn wanted(
     };
     if let Err(why) = &outcome {
         let effect = match mesh.why_not_in_force(identity) {
-            Some(_) => "is not used yet; its proxies go on as before",
+            Some(_) => "is not used yet; its proxies keep their other identity, or have no certificate",
             None => "issues no certificates, and the proxies that it selects accept no traffic unless they still have one",
         };
         problems.push(format!("{} {effect}: {why}", identity.resource.key));

@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use ursa_model::kind::{dataplane::Dataplane, mesh_identity::MeshIdentity};
-use ursa_policy::{ParsedResource, identity::selecting};
+use ursa_policy::{
+    ParsedResource,
+    access::ProxyCertificate,
+    identity::{are_used, selecting},
+};
 
 use super::MeshSnapshot;
 use crate::authority::{CaState, IdentityFailure, local_trust};
@@ -15,6 +19,12 @@ impl MeshSnapshot {
         let mut found = selecting(self.identities.iter(), dataplane);
         found.retain(|identity| self.why_not_in_force(identity).is_none());
         found
+    }
+
+    /// Returns what it means in this mesh that a proxy has no certificate.
+    pub fn without_certificate(&self) -> ProxyCertificate {
+        let trusts = self.trusts.iter().map(|trust| &trust.resource);
+        ProxyCertificate::absent(are_used(!self.identities.is_empty(), trusts))
     }
 
     /// The identity of a proxy, if its certificate comes from SPIRE.

@@ -17,7 +17,9 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{DestinationIndex, MergedRuleCache, ParsedPolicy, ParsedResource, PolicyIndex, permitted::PermittedTargets};
+use ursa_policy::{
+    DestinationIndex, MergedRuleCache, ParsedPolicy, ParsedResource, PolicyIndex, access::RoutedDenial, permitted::PermittedTargets,
+};
 use ursa_state::StoreView;
 
 use super::{
@@ -123,6 +125,8 @@ pub struct MeshSnapshot {
     pub gateway_secrets: Arc<GatewaySecrets>,
     /// A cache of merged policy rules, shared by all proxies.
     pub rules: Arc<MergedRuleCache>,
+    /// The denials that routes extend to their backends, as of the last change.
+    pub routed_denials: Arc<[RoutedDenial]>,
     /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
     pub endpoint_log: EndpointChangeLog,
@@ -273,6 +277,7 @@ impl MeshSnapshot {
             changes.topics.insert(ConfigDependencyKey::Everything);
         }
         self.follow_policies(view, touched, &mut changes);
+        self.follow_routed_denials(&mut changes);
         if !Arc::ptr_eq(&self.key_sets, &inputs.key_sets) {
             self.key_sets = inputs.key_sets.clone();
             if !self.policies.of(Kind::MeshJWT).is_empty() {

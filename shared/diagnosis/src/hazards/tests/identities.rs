@@ -3,7 +3,8 @@
 use super::*;
 
 fn identity(selector: &[(&str, &str)], path: Option<&str>) -> Value {
-    let mut spec = json!({"selector": {"dataplane": {"matchLabels": plain(selector)}}});
+    let provider = json!({"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": true}});
+    let mut spec = json!({"selector": {"dataplane": {"matchLabels": plain(selector)}}, "provider": provider});
     if let Some(path) = path {
         spec["spiffeID"] = json!({"path": path});
     }
@@ -21,28 +22,36 @@ fn permissions_without_a_mesh_identity_get_a_warning() {
         )
     };
     none(&idle(&mesh));
-    mesh.store(Kind::MeshIdentity, "identity", labels("east", &[]), identity(&[], None));
-    one(
-        &idle(&mesh),
-        &["Warning: Mesh default has MeshTrafficPermissions, but no MeshIdentity in west, so"],
-    );
-    mesh.store(
-        Kind::MeshTrafficPermission,
-        "frontend",
-        labels("east", &[]),
-        permission("allow", FRONTEND),
-    );
-    none(&idle(&mesh));
     mesh.delete(Kind::MeshIdentity, "identity");
-    one(&idle(&mesh), &["but no MeshIdentity, so"]);
+    one(&idle(&mesh), &["Warning: ", "but no MeshIdentity, so"]);
+    mesh.store(Kind::MeshTrafficPermission, "frontend", Labels::new(), permission("deny", FRONTEND));
+    one(&idle(&mesh), &["Failed: ", "but no MeshIdentity, so"]);
     let by_path = json!({"rules": [{"default": {"deny": [{"path": {"type": "Prefix", "value": "/admin"}}]}}]});
     mesh.store(Kind::MeshTrafficPermission, "frontend", Labels::new(), by_path);
     none(&idle(&mesh));
 }
 
 #[test]
+fn port_without_a_certificate_fails_the_check_unless_it_is_permissive() {
+    let mut mesh = mesh(&[]);
+    let closed = |mesh: &Mesh| Vec::from_iter(checked(mesh, "plain-text").into_iter().filter(|line| line.contains("refuse every")));
+    none(&closed(&mesh));
+    mesh.store(Kind::MeshIdentity, "identity", labels("east", &[]), identity(&[], None));
+    one(&closed(&mesh), &["Failed: ", "of backend in west"]);
+    let permissive = json!({"rules": [{"default": {"mode": "Permissive"}}]});
+    mesh.store(Kind::MeshTLS, "open", Labels::new(), permissive);
+    none(&closed(&mesh));
+}
+
+#[test]
 fn write_that_removes_identities_gets_a_warning() {
-    let mesh = mesh(&[]);
+    let mut mesh = mesh(&[]);
+    mesh.store(
+        Kind::MeshTrafficPermission,
+        "frontend",
+        Labels::new(),
+        of_workload("backend", json!({"allow": [{"method": "GET"}]})),
+    );
     let key = |name: &str| ResourceKey::new(Kind::MeshIdentity, "default", name).unwrap();
     let put = |name: &str, selector: &[(&str, &str)]| {
         WriteOp::Put(PutOp {
@@ -63,6 +72,10 @@ fn write_that_removes_identities_gets_a_warning() {
     one(
         &told(&[put("identity", &[("kuma.io/workload", "backend")])]),
         &["without a MeshIdentity: frontend in east. They"],
+    );
+    one(
+        &told(&[put("identity", &[("kuma.io/workload", "frontend")])]),
+        &["of backend in east", "They refuse every connection"],
     );
     none(&told(&[put("next", &[]), delete.clone()]));
     none(&told(&[delete, WriteOp::delete(ResourceKey::mesh_itself("default").unwrap())]));

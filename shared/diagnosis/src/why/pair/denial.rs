@@ -11,20 +11,18 @@ use ursa_model::{
     kind::{
         caller::spiffe_path,
         common::TargetKind,
-        mesh_traffic_permission::{DENIAL, DENY_IN_ALL_ZONES, PermissionConf, PermissionMatch},
+        mesh_traffic_permission::{DENIAL, DENY_IN_ALL_ZONES, PermissionMatch},
     },
     labels::ORIGIN,
 };
-use ursa_policy::{ParsedPolicy, ParsedResource};
+use ursa_policy::{
+    ParsedPolicy, ParsedResource,
+    access::{AcceptedCallers, AccessCall, PermissionLists},
+};
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
-use super::{
-    CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Selection, ServiceName, listed, readable_name, split_zone, stored,
-};
-use crate::{
-    evidence,
-    why::permission::{is_about, takes_plain_text},
-};
+use super::{CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Selection, ServiceName, listed, readable_name, split_zone};
+use crate::evidence;
 
 /// The names of a denial, which follow from the full names of its caller and its service.
 pub(super) struct DenialName {
@@ -89,6 +87,7 @@ impl CallerServicePair {
             }
             found.items.push(policy);
         }
+        let is_open = |proxy: &super::Proxy, section: &str| state.accepts(proxy, section) == AcceptedCallers::CertifiedOrPlainText;
         let open: BTreeSet<String> = match service.is_empty() {
             // One proxy stands for its workload.
             true => {
@@ -97,13 +96,13 @@ impl CallerServicePair {
                     .proxies
                     .iter()
                     .filter(|proxy| workloads.insert(evidence::caller(&proxy.resource)));
-                let open = first.filter(|proxy| takes_plain_text(state, proxy));
+                let open = first.filter(|proxy| state.matched(proxy).inbound.keys().any(|section| is_open(proxy, section)));
                 open.map(|proxy| evidence::caller(&proxy.resource).to_string()).collect()
             }
             false => {
-                let mut selected = selections.iter().flat_map(|one| one.proxies(state));
+                let mut selected = selections.iter().flat_map(|one| one.ports(state));
                 selected
-                    .any(|proxy| takes_plain_text(state, proxy))
+                    .any(|(proxy, section)| is_open(proxy, &section))
                     .then_some(service)
                     .into_iter()
                     .collect()
@@ -127,17 +126,6 @@ impl CallerServicePair {
         let service = ServiceName::read(state, &self.service).ok();
         let name = DenialName::new(&caller, &service.as_ref().map_or(self.service.clone(), ToString::to_string));
         found.denial = name.stored(state);
-        if let Some(service) = service.as_ref().filter(|_| found.denial.is_empty()) {
-            // Releases before 0.7 stored a denial under the name of the permission.
-            let is_denial =
-                |name: &String| stored(state, name).is_some_and(|policy| policy.rules.iter().all(|rule| is_only_denial(&rule.default)));
-            let earlier = service.earlier_selections(state);
-            found.denial = earlier
-                .iter()
-                .map(|one| one.policy_name(&caller, &service.full))
-                .filter(is_denial)
-                .collect();
-        }
         found.denied_by = match self.selections(state, &mut BTreeSet::new()) {
             Ok((_, selections)) => selections.iter().flat_map(|one| one.denying(state, &ids)).collect(),
             Err(_) => denying_anywhere(state, &ids),
@@ -158,15 +146,10 @@ impl CallerServicePair {
     }
 }
 
-fn is_only_denial(conf: &PermissionConf) -> bool {
-    conf.allow.is_empty() && conf.allow_with_shadow_deny.is_empty() && conf.external_auth.is_none()
-}
-
 /// Returns the `deny` entries of a permission, as the proxies apply them.
 fn denied(policy: &Arc<Resource>) -> Vec<PermissionMatch> {
-    let rules = ParsedPolicy::parse(policy.clone()).into_iter().flat_map(|policy| policy.rules);
-    let confs = rules.filter_map(|rule| serde_json::from_value::<PermissionConf>((*rule.conf).clone()).ok());
-    confs.flat_map(|conf| conf.deny).collect()
+    let lists = ParsedPolicy::parse(policy.clone()).map(|policy| PermissionLists::denials_of_policy(&policy));
+    lists.unwrap_or_default().denials().map(|(_, entry)| entry.clone()).collect()
 }
 
 /// Returns the names of the policies that deny one of the `ids` at any service.
@@ -186,10 +169,8 @@ fn denying_anywhere(state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> B
 pub(super) fn is_partly_allowed(state: &MeshDiagnosisState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<String>) -> bool {
     let (mut allows_some, mut allows_all) = (false, true);
     for selection in selections {
-        for rules in selection.rules_by_inbound(state) {
-            let entries = rules
-                .iter()
-                .flat_map(|(_, conf)| conf.allow.iter().chain(&conf.allow_with_shadow_deny));
+        for lists in selection.permissions(state) {
+            let entries = lists.allowances().map(|(_, entry)| entry);
             let own = Vec::from_iter(entries.filter(|entry| selection.is_about(entry, ids)));
             allows_some |= own.iter().any(|entry| entry.names_callers());
             allows_all &= own.iter().any(|entry| !entry.names_requests());
@@ -226,6 +207,6 @@ impl<'a> ShutOutCallers<'a> {
         let ids = parsed.map(|parsed| self.state.spiffe_ids(&parsed, self.state.zone(proxy)));
         ids.iter()
             .flatten()
-            .any(|id| self.denied.iter().any(|entry| is_about(entry, id, "")))
+            .any(|id| self.denied.iter().any(|entry| AccessCall::new(id, "").is_caller_of(entry)))
     }
 }

@@ -5,17 +5,14 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use ursa_model::{
     Labels,
     kind::mesh_service::{MeshService, MeshServicePort, is_behind},
-    labels::{LISTENER_ZONE_EGRESS, ZONE},
+    labels::{K8S_NAMESPACE, LISTENER_ZONE_EGRESS, ZONE},
     sni::sni,
 };
 use ursa_policy::{ParsedResource, ServiceDestination};
-use ursa_rollout::splits::{RouteSplit, route_splits};
+use ursa_rollout::splits::route_splits;
 
 use super::{MeshDiagnosisState, Proxy, Selection, complete, guess, listed, split_zone, title, zones};
 use crate::why::targets;
-
-/// A function that returns the labels which select the given proxies of a service.
-type Target<'a> = &'a dyn Fn(&ParsedResource<MeshService>, &[&Proxy]) -> Option<Labels>;
 
 /// A service as `[ZONE/]NAME[.NAMESPACE][:PORT]`.
 pub(crate) struct ServiceName<'a> {
@@ -79,18 +76,9 @@ impl<'a> ServiceName<'a> {
         members.filter(move |one| self.is_in_zone(state, one))
     }
 
-    /// Returns what releases before 0.7 have selected for the service.
-    pub(super) fn earlier_selections(&self, state: &MeshDiagnosisState<'_>) -> BTreeSet<Selection> {
-        self.selections(state, &mut BTreeSet::new(), &|service, _| targets::selector_of(service))
-    }
-
-    /// Returns the proxies that take the service's calls, also by way of its routes.
-    pub(super) fn selections(
-        &self,
-        state: &MeshDiagnosisState<'_>,
-        warnings: &mut BTreeSet<String>,
-        target: Target<'_>,
-    ) -> BTreeSet<Selection> {
+    /// Returns the proxies that take the service's calls, also by way of its routes. The zones extend a policy that `denies` to more routes.
+    pub(super) fn selections(&self, state: &MeshDiagnosisState<'_>, warnings: &mut BTreeSet<String>, denies: bool) -> BTreeSet<Selection> {
+        let target = |service, proxies: &[&Proxy]| targets::labels_of(service, proxies.iter().map(|proxy| &*proxy.resource));
         let (name, mut selections) = (&self.full, BTreeSet::new());
         let mut add = |mut labels: Labels, section, sni| {
             labels.extend(self.zone.map(|zone| (ZONE.to_owned(), zone.to_owned())));
@@ -127,16 +115,18 @@ impl<'a> ServiceName<'a> {
                     }));
                 }
             }
-            let is_routed = |split: &RouteSplit<'_>, port: &MeshServicePort| {
-                let is_named = |section: &String| *section == port.section() || *section == port.port.to_string();
-                split.parent.kri() == service.kri() && split.section.as_ref().is_none_or(is_named)
-            };
             for (split, port) in splits.iter().flat_map(|split| ports.iter().map(move |port| (split, *port))) {
                 let backends = split.backends.iter().filter(|one| title(one.destination.resource()) != *name);
-                for backend in backends.filter(|_| is_routed(split, port)) {
+                for backend in backends.filter(|_| split.parent.kri() == service.kri() && split.covers(port)) {
                     let other = title(backend.destination.resource());
                     let Some(release) = backend.destination.service().filter(|_| split.is_release) else {
-                        warnings.insert(format!("a route sends some calls of {name} to {other}: repeat the command for it"));
+                        let is_near = backend.destination.resource().label(K8S_NAMESPACE) == service.resource.label(K8S_NAMESPACE);
+                        warnings.insert(
+                            match denies && split.is_of_owner && is_near && backend.destination.outside().is_none() {
+                                true => format!("this also applies to the requests that a route sends from {name} to {other}"),
+                                false => format!("a route sends some calls of {name} to {other}: repeat the command for it"),
+                            },
+                        );
                         continue;
                     };
                     let pods = proxies_of(state, release);

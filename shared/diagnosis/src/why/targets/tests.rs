@@ -124,21 +124,6 @@ fn permission_targets_the_service_label_unless_a_pod_lacks_it() {
 }
 
 #[test]
-fn allow_lifts_a_denial_of_an_earlier_release() {
-    let mut mesh = Mesh::new();
-    pod(&mesh, "pay", &[("app", "pay")]);
-    service(&mut mesh, "pay", "pay", &[]);
-    // That release stored a denial under the name of the permission.
-    let permission = decide(&mesh, "allow frontend pay").unwrap().items.remove(0);
-    let denial: Value = serde_json::from_str(&permission.to_string().replace("\"allow\"", "\"deny\"")).unwrap();
-    store(&mut mesh, &denial);
-    deploy(&mut mesh, "pay", &[]);
-    let found = decide(&mesh, "allow frontend pay").unwrap();
-    assert_eq!(targets(&found.items), ["app=pay ", "service.ursa.io/pay=true "]);
-    assert!(found.denied_by.is_empty() && found.items.iter().any(|policy| policy["name"] == denial["name"]));
-}
-
-#[test]
 fn callers_of_one_pod_are_allowed_at_its_headless_service() {
     let mut mesh = Mesh::new();
     deploy(&mut mesh, "redis", &[(WHOLE_HEADLESS, "true")]);

@@ -105,20 +105,6 @@ fn lift_needs_no_caller_or_service_and_refuses_an_unknown_denial() {
 }
 
 #[test]
-fn denial_of_release_0_6_is_lifted_but_its_permission_is_not() {
-    let mut mesh = Mesh::new();
-    let permission = run(&mut mesh, "allow frontend backend").unwrap().items.remove(0);
-    assert!(run(&mut mesh, "deny frontend backend --lift").is_err());
-    apply(
-        &mut mesh,
-        &serde_json::from_str(&permission.to_string().replace("\"allow\"", "\"deny\"")).unwrap(),
-    );
-    assert!(!works(&mesh, "frontend"));
-    run(&mut mesh, "deny frontend backend --lift").unwrap();
-    assert!(works(&mesh, "frontend"));
-}
-
-#[test]
 fn denial_covers_a_later_zone_unless_it_names_one() {
     for (command, is_let_in_later) in [
         ("deny frontend backend", false),
@@ -276,4 +262,24 @@ fn service_with_only_a_lost_proxy_works_if_its_newest_calls_do() {
     assert!(!is_only_lost(&mesh));
     lose_report(&mut mesh, 1);
     assert!(is_only_lost(&mesh));
+}
+
+#[test]
+fn denial_warns_of_callers_without_a_sidecar_only_at_an_open_port() {
+    let mut mesh = Mesh::new();
+    deploy(&mut mesh, "orders", "shop");
+    let target = json!({"kind": "Dataplane", "labels": {"app": "orders"}, "sectionName": "web"});
+    let permissive = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
+    mesh.store(Kind::MeshTLS, "outside", Labels::new(), permissive);
+    for (service, is_open) in [
+        ("orders:80", true),
+        ("orders", true),
+        ("", true),
+        ("orders:9000", false),
+        ("backend", false),
+    ] {
+        let warnings = run(&mut mesh, format!("deny frontend {service}").trim()).unwrap().warnings;
+        let warns = warnings.iter().any(|warning| warning.contains("every caller without a sidecar"));
+        assert_eq!(warns, is_open, "{service}: {warnings:?}");
+    }
 }

@@ -1,29 +1,17 @@
-//! Tests which callers and TLS versions an inbound accepts.
+//! Tests which TLS versions an inbound accepts.
 
 use serde_json::{Value, json};
 
 use super::{
-    super::{
-        made,
-        testing::{matched, policies},
-    },
+    super::testing::{matched, policies},
     *,
 };
-use crate::plan::protocol::HttpProtocol;
 
 fn of(target: &str, conf: Value) -> PolicyIndex {
     policies(
         Kind::MeshTLS,
         [("t", json!({"targetRef": {"kind": target}, "rules": [{"default": conf}]}))],
     )
-}
-
-#[test]
-fn only_a_permissive_inbound_accepts_plain_text() {
-    let is_open = |policies: &PolicyIndex| made::inbound(policies, Some(HttpProtocol::Http1)).is_open;
-    assert!(!is_open(&PolicyIndex::default()));
-    assert!(!is_open(&of("Dataplane", json!({"mode": "Strict"}))));
-    assert!(is_open(&of("Dataplane", json!({"mode": "Permissive"}))));
 }
 
 #[test]

@@ -107,6 +107,22 @@ impl MeshSnapshot {
         }
     }
 
+    /// Records which proxies gain or lose a denial because a route, a service or the denial has changed.
+    pub(super) fn follow_routed_denials(&mut self, changes: &mut MeshChanges) {
+        let now = self.rules.routed_denials(&self.policies, &self.destinations).clone();
+        let before = std::mem::replace(&mut self.routed_denials, now.clone());
+        if Arc::ptr_eq(&before, &now) || before == now {
+            return;
+        }
+        // The order of the denials is part of a configuration, so the proxies of all backends are built again.
+        changes
+            .topics
+            .extend(before.iter().chain(now.iter()).map(|denial| match denial.workload() {
+                Some(workload) => ConfigDependencyKey::Policies(workload.into()),
+                None => ConfigDependencyKey::Everything,
+            }));
+    }
+
     /// Applies the Mesh's on-demand setting, and records how the permitted services have changed since `before`.
     pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut MeshChanges) {
         let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;

@@ -1,0 +1,218 @@
+//! Decides who gets into a port. Envoy's RBAC is built from [`PortAccess`], and every command that explains or predicts a call asks it.
+//!
+//! Invariant: no other module interprets the lists of a MeshTrafficPermission or the mode of a MeshTLS (`chaos-tests/fences`).
+//! Source: Kuma, `pkg/plugins/policies/{meshtrafficpermission,meshtls}`. Unlike in Kuma, a port without a certificate does not ignore its
+//! permissions ([`AcceptedCallers::Nobody`]).
+
+use ursa_model::{
+    Kind, Kri,
+    kind::{
+        dataplane::Dataplane,
+        mesh_tls::{MtlsMode, TlsConf},
+        mesh_traffic_permission::PermissionMatch,
+    },
+    service_labels::is_pod,
+};
+
+pub use self::lists::{AccessCall, EntryCoverage, PermissionEntry, PermissionList, PermissionLists};
+pub use self::routed::RoutedDenial;
+use crate::{InboundRule, InboundRules, ParsedPolicy, ParsedResource, ProxyPolicies};
+
+mod lists;
+pub(crate) mod routed;
+#[cfg(test)]
+mod tests;
+
+/// Whether a proxy has the certificate that it needs to tell its callers apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyCertificate {
+    Present,
+    /// The proxy has no certificate, although its mesh [uses identities](crate::identity::are_used).
+    Missing,
+    /// The mesh uses no identities.
+    NotUsed,
+}
+
+impl ProxyCertificate {
+    /// Returns the state of a proxy that has no certificate.
+    pub fn absent(mesh_uses_identities: bool) -> Self {
+        if mesh_uses_identities { Self::Missing } else { Self::NotUsed }
+    }
+}
+
+/// The connections that a port accepts, before its permissions decide about each call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AcceptedCallers {
+    /// Only mutual TLS.
+    Certified,
+    /// Mutual TLS and plain text: the mode `Permissive`.
+    CertifiedOrPlainText,
+    /// Only plain text, because the port has no certificate.
+    PlainText,
+    /// None. A permission restricts the port's callers, and the port lacks the certificate to check them.
+    #[default]
+    Nobody,
+}
+
+impl AcceptedCallers {
+    /// Returns what the inbound `section` of a proxy accepts. `matched` has the proxy's policies.
+    ///
+    /// A Pod's port without a Service is `Permissive` if all ports with a Service are, unless a policy sets its own mode.
+    pub fn at(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: &str, certificate: ProxyCertificate) -> Self {
+        let is_permissive = match permissive(matched, section) {
+            Some(own) => own,
+            None => is_unlisted(proxy, section) && are_services_permissive(matched, proxy),
+        };
+        match certificate {
+            ProxyCertificate::Present if is_permissive => Self::CertifiedOrPlainText,
+            ProxyCertificate::Present => Self::Certified,
+            ProxyCertificate::Missing if !is_permissive && PermissionLists::at(matched, section).need_identity() => Self::Nobody,
+            ProxyCertificate::Missing | ProxyCertificate::NotUsed => Self::PlainText,
+        }
+    }
+
+    /// Whether a caller without a certificate can connect.
+    pub fn include_plain_text(self) -> bool {
+        matches!(self, Self::CertifiedOrPlainText | Self::PlainText)
+    }
+
+    /// Whether a caller can connect with its certificate, so that the permissions see its identity.
+    pub fn include_certified(self) -> bool {
+        matches!(self, Self::Certified | Self::CertifiedOrPlainText)
+    }
+}
+
+/// Whether the ports of a proxy that have no inbound accept connections. They do only while that cannot bypass the protection of an inbound.
+pub fn are_other_ports_open(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, certificate: ProxyCertificate) -> bool {
+    let is_open = |section: &String| AcceptedCallers::at(matched, proxy, section, certificate).include_plain_text();
+    match certificate {
+        ProxyCertificate::Present => are_services_permissive(matched, proxy),
+        ProxyCertificate::Missing | ProxyCertificate::NotUsed => matched.inbound.keys().all(is_open),
+    }
+}
+
+fn rules<'a>(matched: &'a ProxyPolicies, section: &str, kind: Kind) -> Option<&'a InboundRules> {
+    matched.inbound.get(section)?.get(&kind).map(|rules| &**rules)
+}
+
+fn is_permissive(conf: TlsConf) -> Option<bool> {
+    Some(conf.mode? == MtlsMode::Permissive)
+}
+
+fn permissive(matched: &ProxyPolicies, section: &str) -> Option<bool> {
+    is_permissive(rules(matched, section, Kind::MeshTLS)?.for_all()?)
+}
+
+/// Whether the MeshTLS rules for which `counts` is true make an inbound `Permissive`.
+pub fn is_permissive_by(matched: &ProxyPolicies, section: &str, counts: impl Fn(&InboundRule) -> bool) -> bool {
+    let counted = rules(matched, section, Kind::MeshTLS).into_iter().flat_map(InboundRules::iter);
+    counted
+        .filter(|rule| counts(rule))
+        .filter_map(|rule| is_permissive(rule.conf()?))
+        .last()
+        == Some(true)
+}
+
+/// Whether a MeshTLS sets the mode `Permissive`, or `None` if it sets no mode. Another policy can override it.
+pub fn sets_permissive(policy: &ParsedPolicy) -> Option<bool> {
+    let mut rules = policy.rules.iter().rev();
+    rules.find_map(|rule| is_permissive(crate::typed::read(&rule.conf)?))
+}
+
+fn is_unlisted(proxy: &ParsedResource<Dataplane>, section: &str) -> bool {
+    let mut inbounds = proxy.spec.networking.inbound.iter();
+    is_pod(&proxy.resource) && inbounds.any(|inbound| inbound.is_ignored() && inbound.section() == section)
+}
+
+fn are_services_permissive(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>) -> bool {
+    let mut sections = matched.inbound.keys();
+    sections.all(|section| permissive(matched, section) == Some(true) || is_unlisted(proxy, section))
+}
+
+/// The access to one inbound or listener: the connections that it accepts, and the permissions that decide about their calls.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PortAccess {
+    pub accepts: AcceptedCallers,
+    /// Whether the proxy reads the port's requests.
+    pub is_http: bool,
+    /// The permissions as they are written.
+    pub lists: PermissionLists,
+}
+
+/// What a port does with a call.
+#[derive(Clone, Debug, PartialEq)]
+pub enum AccessDecision {
+    /// The port accepts no connection, because it lacks its certificate.
+    Closed,
+    /// The port accepts only mutual TLS, and the caller has no certificate.
+    NeedsCertificate,
+    /// A `deny` entry of this permission matches.
+    Denied(Kri),
+    /// No `allow` entry matches.
+    NotAllowed,
+    /// The call gets in, by this permission. A caller in plain text needs none.
+    Allowed(Option<Kri>),
+    /// The result depends on a method or a path that the question leaves open. Each entry has its permission.
+    Depends {
+        /// The entries that allow some requests. Empty if all requests are allowed but the denied ones.
+        allowed: Vec<(Kri, PermissionMatch)>,
+        denied: Vec<(Kri, PermissionMatch)>,
+    },
+}
+
+impl AccessDecision {
+    /// Whether at least some requests of the call get in.
+    pub fn lets_some_in(&self) -> bool {
+        matches!(self, Self::Allowed(_) | Self::Depends { .. })
+    }
+}
+
+impl PortAccess {
+    /// Reads the permissions of the inbound or listener `section`.
+    pub fn new(matched: &ProxyPolicies, section: &str, accepts: AcceptedCallers, is_http: bool) -> Self {
+        let lists = PermissionLists::at(matched, section);
+        Self { accepts, is_http, lists }
+    }
+
+    /// Returns the lists that decide about callers with a certificate. A TCP port cannot see requests. There, an entry with a method or a
+    /// path allows nothing, or denies every connection of its callers.
+    pub fn for_certified(&self) -> PermissionLists {
+        match self.is_http {
+            true => self.lists.clone(),
+            false => self.lists.without_requests(),
+        }
+    }
+
+    /// Returns the lists that decide about callers in plain text: the `deny` entries that name no caller. A TCP port cannot apply them, so
+    /// it refuses every connection if there are any.
+    pub fn for_plain_text(&self) -> PermissionLists {
+        match self.accepts.include_plain_text() {
+            true => self.lists.denials_of_everybody(),
+            false => PermissionLists::default(),
+        }
+    }
+
+    /// Decides about a call.
+    pub fn decide(&self, call: AccessCall<'_>) -> AccessDecision {
+        if self.accepts == AcceptedCallers::Nobody {
+            return AccessDecision::Closed;
+        }
+        if !call.id.is_empty() && self.accepts.include_certified() {
+            return self.for_certified().decide(call, false);
+        }
+        if !self.accepts.include_plain_text() {
+            return AccessDecision::NeedsCertificate;
+        }
+        let lists = self.for_plain_text();
+        match lists.deny.first() {
+            Some(first) if !self.is_http => AccessDecision::Denied(first.policy.clone()),
+            _ => lists.decide(call, true),
+        }
+    }
+
+    /// Whether the proxy normalizes the paths of requests for the permissions, and refuses those that servers read in different ways.
+    pub fn reads_paths(&self) -> bool {
+        let certified = self.accepts.include_certified() && self.lists.name_paths();
+        self.is_http && (certified || self.for_plain_text().name_paths())
+    }
+}
