@@ -169,7 +169,7 @@ impl ZoneReconciler {
                 let calls = self.connections.take_calls();
                 ops.extend(called::ops(&world, &calls, day(Timestamp::now()), checks_all));
                 self.tell_new(problems, &mut known_problems);
-                if ops.is_empty() {
+                if ops.is_empty() && !pending.tls_switches.is_waiting() {
                     self.connections.derived(world.zone_revision);
                 }
                 let failed = !ops.is_empty() && !self.store_derived(ops).await;
@@ -196,6 +196,7 @@ impl ZoneReconciler {
                     () = key_sets.changed() => {}
                     () = id_tokens.changed() => {}
                     () = signing.changed() => {}
+                    () = pending.tls_switches.changed() => {}
                     () = self.connections.served() => {}
                     () = slice_due.passed(), if pending.is_checking() && !failed => {}
                 }

@@ -11,7 +11,7 @@ use ursa_state::GlobalRevision;
 use ursa_zone_world::proxy::ProxyId;
 use ursa_zone_xds::{machine::ConfigPendingReason, snapshot::XdsType};
 
-use super::{ProxyRegistry, Stale, StreamRegistration};
+use super::{ProxyConnection, ProxyRegistry, Stale, StreamRegistration};
 
 /// A zone revision, with the newest global revision that it includes.
 pub(crate) type Position = (u64, Option<GlobalRevision>);
@@ -105,6 +105,11 @@ impl Running {
         !self.is_stale || self.built >= zone_revision
     }
 
+    /// Whether the proxy has yet to accept or refuse its newest configuration.
+    fn is_behind(&self) -> bool {
+        self.is_stale || self.lag.as_ref().is_some_and(|lag| lag.pending != ConfigPendingReason::Refusal)
+    }
+
     /// Whether the configuration has changed after this zone revision, or may be about to.
     fn is_affected(&self, span: Span) -> bool {
         self.changed > span.after || !self.is_built(span.through)
@@ -138,6 +143,22 @@ pub(crate) struct Tally {
     pub(crate) connected: usize,
     pub(crate) affected: usize,
     pub(crate) lagging: Vec<(ProxyId, Lag)>,
+}
+
+impl ProxyConnection {
+    /// Whether the proxy is connected, and has yet to accept or refuse its newest configuration.
+    pub(crate) fn is_behind(&self) -> bool {
+        !self.state.ended.is_cancelled() && self.state.reached.borrow().running.is_behind()
+    }
+
+    /// Completes when the proxy is no longer [behind](Self::is_behind). Cancel-safe.
+    pub(crate) async fn caught_up(&self) {
+        let mut reached = self.state.reached.subscribe();
+        tokio::select! {
+            _ = reached.wait_for(|reached| !reached.running.is_behind()) => {}
+            () = self.ended() => {}
+        }
+    }
 }
 
 impl ProxyRegistry {

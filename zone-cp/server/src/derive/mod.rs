@@ -11,6 +11,7 @@ mod relayed;
 pub mod rotation;
 pub mod services;
 pub(crate) mod serving;
+mod tls_switch;
 pub mod trust;
 pub mod workloads;
 

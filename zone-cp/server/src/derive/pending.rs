@@ -15,7 +15,7 @@ use ursa_zone_world::{
     world::{MeshSnapshot, ZoneSnapshot},
 };
 
-use super::{addresses, rotation, services, trust, workloads};
+use super::{addresses, rotation, services, tls_switch::TlsSwitches, trust, workloads};
 use crate::{
     connections::ConnectedProxies,
     derive::serving::{advertised, served},
@@ -48,6 +48,7 @@ pub(crate) struct Pending {
     routes_lanes: BTreeSet<Arc<str>>,
     /// The services and proxies that the running full check has not reached yet.
     unchecked: (Vec<Service>, Vec<ProxyId>),
+    pub(crate) tls_switches: TlsSwitches,
 }
 
 impl Pending {
@@ -164,6 +165,7 @@ impl Pending {
             ops.extend(addresses::wanted(world, mesh, view, &advertised, connected, problems));
         }
         let of_services = &mut self.problems;
+        self.tls_switches.begin();
         self.services.retain(|service| {
             let mut found = Vec::new();
             let op = world
@@ -175,7 +177,10 @@ impl Pending {
                 of_services.insert(service.clone(), found);
             }
             let differs = op.is_some();
-            ops.extend(op);
+            let mesh = world.mesh(&service.0);
+            if !mesh.is_some_and(|mesh| self.tls_switches.delays(mesh, &service.1, op.as_ref(), connected)) {
+                ops.extend(op);
+            }
             differs
         });
         problems.extend(self.problems.values().flatten().cloned());
