@@ -1,5 +1,5 @@
 //! `ursactl apply` and `diff`: create or update resources from files, or show what would change.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use clap::Args;
 use hyper::Method;
@@ -267,7 +267,8 @@ impl ApplyArgs {
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
         let (all, mut applied) = (steps.len(), Vec::new());
-        for step in &steps {
+        let mut queue = VecDeque::from_iter(&steps);
+        while let Some(step) = queue.pop_front() {
             // The control plane has warned already if the document was in a dry run's preview.
             if let Some(stored) = step
                 .before
@@ -301,6 +302,13 @@ impl ApplyArgs {
                     ) =>
                 {
                     return Err(error.about(step.title()));
+                }
+                // A mesh without a MeshIdentity refuses a denial. An identity that came first could fail calls that later files allow.
+                Err(_)
+                    if step.document.kind.name == "MeshTrafficPermission"
+                        && queue.iter().any(|later| later.document.kind.name == "MeshIdentity") =>
+                {
+                    queue.push_back(step);
                 }
                 Err(error) => failed.push(error.about(format!("{} ({})", step.title(), step.document.origin))),
             }

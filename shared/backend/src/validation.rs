@@ -13,6 +13,7 @@
 //! A user's write must also pass [`widening`], which needs the spec as it was written.
 
 mod credentials;
+pub mod denials;
 pub mod earlier;
 pub mod moved;
 pub mod widening;

@@ -347,6 +347,9 @@ fn judge(request: &Request, place: &Installation, is_federated: bool, meshes: &M
     if is_person && !has_mesh(mesh) && old.is_some_and(|old| has_mesh(objects::mesh(kind, old))) {
         return Err(Refusal::invalid(objects::missing_mesh(mesh)));
     }
+    if is_person && meshes.denies_without_identity {
+        return Err(Refusal::invalid(ursa_backend::validation::denials::without_identity(mesh)));
+    }
     match objects::read(kind, new, place) {
         Ok(_) if is_person => judge_content(kind, new, old, place),
         Ok(_) => Ok(examine(kind, new, place).0),

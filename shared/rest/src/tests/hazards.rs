@@ -143,3 +143,19 @@ async fn target_found_only_in_another_namespace_gets_a_warning() {
     zone.store(Kind::MeshService, "default", "web-other", &web("other"), json!({}));
     assert_eq!(status().await, Value::Null);
 }
+
+#[tokio::test]
+async fn new_denial_of_a_caller_needs_a_mesh_identity() {
+    let global = Server::global().await;
+    let caller = |name: &str| json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://a/{name}")}});
+    let spec = |deny: Value| json!({"rules": [{"default": {"deny": deny}}]});
+    let path = "/meshes/default/meshtrafficpermissions/a";
+    let put = async |deny: Value| global.put(path, document(Kind::MeshTrafficPermission, "a", spec(deny))).await;
+    assert!(put(json!([caller("kiosk")])).await.is(400).text().contains("has no MeshIdentity"));
+    warnings(&put(json!([{"method": "DELETE"}])).await);
+    global.store(Kind::MeshTrafficPermission, "default", "a", &[], spec(json!([caller("kiosk")])));
+    warnings(&put(json!([caller("kiosk"), {"method": "DELETE"}])).await);
+    put(json!([caller("shop")])).await.is(400);
+    global.store(Kind::MeshIdentity, "default", "identity", &[], json!({}));
+    warnings(&put(json!([caller("shop")])).await);
+}

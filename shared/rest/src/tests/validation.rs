@@ -7,6 +7,7 @@ use super::*;
 async fn every_bad_document_is_refused() {
     let table: Vec<Value> = serde_json::from_str(include_str!("../../../backend/src/validation/bad_documents.json")).unwrap();
     let server = Server::global().await;
+    server.store(Kind::MeshIdentity, "default", "for-denials", &[], json!({}));
     for row in table {
         let (kind, name): (Kind, _) = (row["kind"].as_str().unwrap().parse().unwrap(), row["name"].as_str().unwrap());
         let put = async |version: &Value| {

@@ -114,6 +114,7 @@ async fn stored_role_without_limits_keeps_its_meaning_and_is_reported() {
 #[tokio::test]
 async fn empty_target_is_refused_only_in_a_policy_that_opens() {
     let server = Server::global().await;
+    server.store(Kind::MeshIdentity, "default", "for-denials", &[], json!({}));
     let caller = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://default/a"}}]);
     let rules = |conf: Value| json!({"rules": [{"default": conf}]});
     for (kind, mut spec, opens) in [

@@ -243,6 +243,13 @@ pub(super) async fn plan_put(
     let mut refused = gateway_certificates::check_renewal(&stored, existing.as_deref(), catalog);
     let outdated = validation::moved::check(&document.candidate(kind, mesh, name), existing.as_deref(), &catalog.durable);
     refused.0.extend(outdated.0);
+    let uses_identities = || {
+        let [identities, trusts] = [Kind::MeshIdentity, Kind::MeshTrust].map(|kind| catalog.list_in(kind, mesh));
+        ursa_policy::identity::are_used(!identities.is_empty(), &trusts)
+    };
+    if !document.is_restored && validation::denials::names_new_caller(&stored, existing.as_deref()) && !uses_identities() {
+        refused.0.extend(validation::denials::without_identity(mesh).0);
+    }
     if !refused.is_empty() {
         return Err(Error::invalid(title, refused));
     }

@@ -1,13 +1,15 @@
 //! Reads what the admission of an object must know about meshes. It asks the cluster, because a standby Pod has no store.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use kube::{
     Api, Client, ResourceExt,
     api::{DynamicObject, ListParams},
 };
 use serde::Deserialize;
-use ursa_model::{Kind, kind::mesh_identity::MeshIdentity, labels};
+use ursa_backend::validation::denials;
+use ursa_model::{Kind, Resource, kind::mesh_identity::MeshIdentity, labels};
+use ursa_policy::identity;
 use ursa_runtime::{error::ErrorChain, lease::within};
 
 use super::{Refusal, Request};
@@ -26,6 +28,8 @@ pub(super) struct Meshes {
     pub(super) existing: BTreeSet<String>,
     /// Whether the request deletes a Mesh that has proxies.
     pub(super) deletes_used: bool,
+    /// Whether the request denies a caller in a mesh without identities.
+    pub(super) denies_without_identity: bool,
 }
 
 /// Lists the objects of a kind in all namespaces.
@@ -62,8 +66,37 @@ impl Meshes {
             }
             _ => {}
         }
+        meshes.denies_without_identity = denies_without_identity(client, request, place).await?;
         Ok(meshes)
     }
+}
+
+/// Returns the resource of an object, with its status.
+fn resource(kind: Kind, object: &DynamicObject, place: &Installation) -> Option<Resource> {
+    let put = objects::read(kind, object, place).ok()??.put;
+    let mut resource = Resource::unstored(put.key, put.labels, put.spec);
+    resource.status = object.data.get("status").cloned().map(Into::into);
+    Some(resource)
+}
+
+async fn denies_without_identity(client: &Client, request: &Request, place: &Installation) -> Result<bool, Refusal> {
+    let kind = Kind::MeshTrafficPermission;
+    let read = |object: &Option<DynamicObject>| {
+        let own = object
+            .as_ref()
+            .filter(|object| request.kind.kind == kind.name() && !objects::is_copy(kind, object, place));
+        resource(kind, own?, place)
+    };
+    let Some(new) = read(&request.object).filter(|new| denials::names_new_caller(new, read(&request.old_object).as_ref())) else {
+        return Ok(false);
+    };
+    let all = |kind| list(client, place.group, kind, ListParams::default());
+    let identities = all(Kind::MeshIdentity).await?;
+    let has_identity = identities.iter().any(|one| objects::mesh(Kind::MeshIdentity, one) == new.mesh());
+    let trusts = if has_identity { Vec::new() } else { all(Kind::MeshTrust).await? };
+    let trusts = trusts.iter().filter_map(|trust| resource(Kind::MeshTrust, trust, place));
+    let trusts = Vec::from_iter(trusts.filter(|trust| trust.mesh() == new.mesh()).map(Arc::new));
+    Ok(!identity::are_used(has_identity, &trusts))
 }
 
 /// The part of a Mesh of Kuma 2 that turns on mutual TLS.
