@@ -6,6 +6,7 @@ use ursa_api::history::TypedResourceName;
 use ursa_api::in_effect::PropagationStatus;
 use ursa_ctl_client::client::{ApiResponse, BlockingClient, runtime, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_questions::in_effect::FailedIdentity;
 use ursa_runtime::lease::Deadline;
 use ursa_traffic::verdict::Assessment;
 
@@ -128,7 +129,7 @@ impl Wait {
                 .then_some(())
                 .ok_or_else(|| Error::new(FailureExitCode::NotFound, message));
         }
-        if for_proxies(client, &revision, query, deadline, until)? {
+        if for_proxies(client, &revision, query, &scope.resources, deadline, until)? {
             return Ok(());
         }
         let advice = if has_zones { ". Use --wait=zones there" } else { "" };
@@ -152,6 +153,26 @@ fn require_accepted(zones: &[ZoneSyncState], is_own: impl Fn(&ZoneRejectedResour
         FailureExitCode::Late,
         format!("the change is stored, but {}. {advice}", line(&own.join("; "))),
     ))
+}
+
+/// Fails if one of the command's `own` resources is a MeshIdentity that cannot issue certificates in some zone.
+fn require_issuing(answer: &PropagationStatus, own: &[TypedResourceName]) -> Result<()> {
+    let mut failures = Vec::new();
+    for zone in &answer.zones {
+        for FailedIdentity { mesh, name, reason } in &zone.failed_identities {
+            let is_own = own
+                .iter()
+                .any(|one| one.kind == "MeshIdentity" && one.mesh == *mesh && one.name == *name);
+            failures.extend(is_own.then(|| format!("MeshIdentity {name} cannot issue certificates in zone {}: {reason}", zone.zone)));
+        }
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(Error::new(
+            FailureExitCode::Late,
+            format!("the change is stored, but {}", line(&failures.join("; "))),
+        )),
+    }
 }
 
 /// Long-polls a route once. Returns `None` if the control plane does not have the route.
@@ -204,7 +225,14 @@ fn for_zones(client: &mut BlockingClient, revision: &str, deadline: Deadline, un
 }
 
 /// Waits until the affected proxies run a revision. Returns `false` if the control plane does not know what proxies run.
-fn for_proxies(client: &mut BlockingClient, revision: &str, scope: &str, deadline: Deadline, until: Until) -> Result<bool> {
+fn for_proxies(
+    client: &mut BlockingClient,
+    revision: &str,
+    scope: &str,
+    own: &[TypedResourceName],
+    deadline: Deadline,
+    until: Until,
+) -> Result<bool> {
     let (mut progress, mut earlier) = (Progress::default(), PropagationStatus::default());
     let (mut query, mut had_unreached) = (revision, false);
     let answer = loop {
@@ -236,6 +264,7 @@ fn for_proxies(client: &mut BlockingClient, revision: &str, scope: &str, deadlin
         earlier = answer;
     };
     drop(progress);
+    require_issuing(&answer, own)?;
     note(&format!("{}.", answer.summary()));
     for sentence in answer.problems().iter().chain(&answer.doubts()) {
         note(&format!("  {}", line(sentence)));

@@ -34,6 +34,19 @@ pub struct ZonePropagation {
     pub lagging_count: usize,
     /// The proxies that have a Dataplane, but are not connected. It is not known what they run.
     pub offline: ProxySample,
+    /// The MeshIdentities that cannot issue certificates in the zone, whatever change was asked about.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_identities: Vec<FailedIdentity>,
+}
+
+/// A MeshIdentity that cannot issue certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct FailedIdentity {
+    pub mesh: String,
+    /// The name that its author gave it.
+    pub name: String,
+    pub reason: String,
 }
 
 impl DiagnosticReply for ZonePropagation {

@@ -264,6 +264,11 @@ impl ProxyRegistry {
         self.0.meshes.lock().get(name).cloned()
     }
 
+    /// Returns all meshes as of the last published `ZoneSnapshot`.
+    pub(crate) fn meshes(&self) -> Vec<Arc<MeshSnapshot>> {
+        self.0.meshes.lock().values().cloned().collect()
+    }
+
     /// Whether the configuration of any connected proxy depends on this topic (a part of the mesh).
     pub(crate) fn is_read(&self, mesh: &str, topic: &ConfigDependencyKey) -> bool {
         self.0.interests.lock().is_read(mesh, topic)

@@ -1,15 +1,23 @@
 //! Answers which connected proxies do not run a change. It finds the zone revisions that hold the change, and asks the connection registry.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use ursa_model::{Resource, kind::dataplane_insight::LagCause, labels};
+use ursa_model::{
+    Resource,
+    kind::{dataplane_insight::LagCause, mesh_identity::MeshIdentityStatus},
+    labels,
+};
 use ursa_questions::{
-    in_effect::{LaggingProxy, MAX_LISTED, MAX_WAIT, RevisionPair, ZonePropagation},
+    in_effect::{FailedIdentity, LaggingProxy, MAX_LISTED, MAX_WAIT, RevisionPair, ZonePropagation},
     survey::ProxySample,
 };
 use ursa_state::{GlobalRevision, HistoryId, RevisionChanges, StoreView};
-use ursa_zone_world::{proxy::ProxyId, services::is_local, world::ZoneSnapshot};
+use ursa_zone_world::{
+    proxy::ProxyId,
+    services::is_local,
+    world::{MeshSnapshot, ZoneSnapshot},
+};
 
 use crate::connections::{
     ProxyRegistry,
@@ -57,7 +65,26 @@ pub(super) async fn answer(
         lagging: listed.collect(),
         lagging_count: lagging.len(),
         offline: ProxySample::at_most(MAX_LISTED, offline.map(|proxy| proxy.resource.name())),
+        failed_identities: failed_identities(&connections.meshes()),
     }
+}
+
+/// Returns the MeshIdentities whose status says that they are not ready.
+fn failed_identities(meshes: &[Arc<MeshSnapshot>]) -> Vec<FailedIdentity> {
+    let failure = |identity: &Resource| {
+        let mut conditions = identity.status::<MeshIdentityStatus>().ok()?.conditions.into_iter();
+        Some(FailedIdentity {
+            mesh: identity.mesh().to_owned(),
+            name: identity.display_name().to_owned(),
+            reason: conditions.find(|condition| condition.status == "False")?.message,
+        })
+    };
+    let identities = meshes.iter().flat_map(|mesh| mesh.identities.iter());
+    let issuers = identities.filter(|identity| identity.spec.provider.is_some());
+    issuers
+        .filter_map(|identity| failure(&identity.resource))
+        .take(MAX_LISTED)
+        .collect()
 }
 
 /// Converts a position for users. A zone with pending deletions may record the history id 0 in place of the global's, and its global
