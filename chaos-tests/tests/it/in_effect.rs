@@ -42,18 +42,18 @@ fn patch(name: &str, workload: &str, modification: Value) -> Value {
 }
 
 /// Runs `ursactl`, and returns whether it succeeded and all that it printed.
-async fn ursactl(clouds: &TestMesh, words: &str) -> (bool, String) {
+pub(crate) async fn ursactl(clouds: &TestMesh, words: &str) -> (bool, String) {
     let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
     (succeeded, output + &notes)
 }
 
-async fn apply(clouds: &TestMesh, resource: &Value, flags: &str) -> (bool, String) {
+pub(crate) async fn apply(clouds: &TestMesh, resource: &Value, flags: &str) -> (bool, String) {
     std::fs::write(clouds.paths.data.join("change.json"), resource.to_string()).unwrap();
     ursactl(clouds, &format!("apply -q -f change.json --wait{flags}")).await
 }
 
 #[track_caller]
-fn expect((succeeded, text): (bool, String), success: bool, parts: &[&str]) {
+pub(crate) fn expect((succeeded, text): (bool, String), success: bool, parts: &[&str]) {
     assert!(
         succeeded == success && parts.iter().all(|part| text.contains(part)),
         "{succeeded}, {parts:?}: {text}"

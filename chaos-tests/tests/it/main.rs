@@ -1,6 +1,7 @@
 //! Tests of the whole system, and of the tools that test it.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
+mod access;
 mod bench;
 mod callers;
 mod check;

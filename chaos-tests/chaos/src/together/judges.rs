@@ -17,7 +17,9 @@ use super::dump::{ENDPOINTS, EnvoyConfigDump};
 use super::model::{ExpectedCallOutcomes, MeshModel, list, text};
 use super::policies::pick;
 use super::tally::{ConsistencyCheck, ConsistencyMismatch, ConvergenceDeadline};
-use super::topology::{self, EDGE, GLOBAL, ModelCall, ModelCallOutcome, ModelPort, ModelProxy, REQUESTS, ROAM, SERVERS, ZONES};
+use super::topology::{
+    self, EDGE, GLOBAL, ModelCall, ModelCallOutcome, ModelPort, ModelProxy, ModelRequest, REQUESTS, ROAM, SERVERS, ZONES,
+};
 
 /// Maximum number of calls, after one step, whose outcomes the step has changed.
 const CHANGED_CALLS: usize = 24;
@@ -82,6 +84,7 @@ impl Tester {
         self.settle().await?;
         self.follow().await?;
         let calls = self.judge_calls(&before).await?;
+        self.judge_plain_text().await?;
         let results = load.stop().await;
         self.judge_connections(connections, promise).await?;
         for (call, seen) in results.into_iter().filter(|_| promise != TrafficGuarantee::Nothing) {
@@ -91,7 +94,11 @@ impl Tester {
         }
         self.judge_why(&calls).await?;
         self.judge_refusals().await?;
-        if self.model.stopped.is_empty() && self.model.outdated.is_empty() && self.model.unreachable.is_none() {
+        if self.model.stopped.is_empty()
+            && self.model.uncertified.is_none()
+            && self.model.outdated.is_empty()
+            && self.model.unreachable.is_none()
+        {
             let failures = async |tester: &mut Self| {
                 let mut findings = tester.findings(&["failed"]).await?;
                 // The random policies make calls fail, so alarms are right.
@@ -201,13 +208,62 @@ impl Tester {
             self.compare(ConsistencyCheck::Model, call, &patience, seen, again, expected)
                 .await?;
         }
-        let (server, request) = (pick(&mut self.samples, &SERVERS), pick(&mut self.samples, &REQUESTS[..5]));
-        let again = async || calls::make_in_plain_text(server, request).await;
-        let subject = format!("plain text -> {} ({} {})", server.name, request.method, request.path);
-        let expected = |model: &MeshModel| model.plain_text_outcomes(server, request);
-        self.compare(ConsistencyCheck::Model, subject, &patience, again().await, again, expected)
-            .await?;
         Ok(calls)
+    }
+
+    /// Compares calls without a sidecar with the model and with `why`: one to each port of an instance.
+    async fn judge_plain_text(&mut self) -> anyhow::Result<()> {
+        let (server, patience) = (
+            self.model.uncertified.unwrap_or(pick(&mut self.samples, &SERVERS)),
+            ConvergenceDeadline::new(),
+        );
+        for request in [&REQUESTS[..5], &REQUESTS[5..7], &REQUESTS[7..8]].map(|requests| pick(&mut self.samples, requests)) {
+            let again = async || calls::make_in_plain_text(server, request).await;
+            let subject = format!(
+                "plain text -> {} ({} {} {})",
+                server.name,
+                request.port.name(),
+                request.method,
+                request.path
+            );
+            let expected = |model: &MeshModel| model.plain_text_outcomes(server, request);
+            self.compare(ConsistencyCheck::Model, &subject, &patience, again().await, again, expected)
+                .await?;
+            let outcomes = expected(&self.model);
+            let works = outcomes.iter().all(ModelCallOutcome::is_answer);
+            if self.model.stopped.contains(&server) || (!works && outcomes.iter().any(ModelCallOutcome::is_answer)) {
+                continue;
+            }
+            let host = format!("{}.svc.{}.mesh.local", server.workload, server.zone);
+            let problem = async |tester: &mut Self| {
+                let (outcome, headline) = tester.why("outside", (host.clone(), request.port.number()), request, false).await?;
+                let is_wrong = outcome == if works { "fails" } else { "works" };
+                Ok(is_wrong.then(|| format!("why: {headline}; real: {outcomes:?}")))
+            };
+            self.insist(ConsistencyCheck::Why, subject, &patience, problem).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the outcome and the headline of `why` for a request.
+    async fn why(
+        &mut self,
+        caller: &str,
+        (host, port): (String, u16),
+        request: ModelRequest,
+        statistics: bool,
+    ) -> anyhow::Result<(String, String)> {
+        let scheme = if request.port == ModelPort::Tcp { "tcp" } else { "http" };
+        let address = format!("{scheme}://{host}:{port}{}", request.path).replace('/', "%2F");
+        let path = format!("/meshes/default/_why/{caller}/{address}?statistics={statistics}");
+        let answer = self.mesh.get(&path).await?;
+        let outcome = text(&answer["outcome"]);
+        ensure!(
+            ["works", "fails", "mayFail", "unknown"].contains(&outcome),
+            "GET {path} has no outcome: {answer}"
+        );
+        self.tally.count(format!("answers of why: {outcome}"));
+        Ok((outcome.to_owned(), answer["headline"].to_string()))
     }
 
     /// Compares the result `first` of a call with the `expected` outcomes. If it is wrong, [`CONFIRMATIONS`] calls must be right.
@@ -293,23 +349,13 @@ impl Tester {
 
     /// Compares `why` with three real calls. The outcomes `mayFail` and `unknown` promise nothing.
     async fn why_problem(&mut self, call: ModelCall) -> anyhow::Result<ConsistencyMismatch> {
-        let ((host, port), scheme) = (call.authority(), if call.request.port == ModelPort::Tcp { "tcp" } else { "http" });
-        let address = format!("{scheme}://{host}:{port}{}", call.request.path).replace('/', "%2F");
         let results = futures::future::join_all([call; 3].map(calls::make)).await;
         let answered = results.iter().filter(|seen| seen.outcome.is_answer()).count();
         // Only failed calls can show a cut link to `why`. Otherwise it must be right without the statistics of earlier calls.
         let statistics = self.model.unreachable.is_some() && answered == 0;
-        let path = format!("/meshes/default/_why/{}/{address}?statistics={statistics}", call.caller.name);
-        let answer = self.mesh.get(&path).await?;
-        let outcome = text(&answer["outcome"]);
-        self.tally.count(format!("answers of why: {outcome}"));
-        let is_wrong = match outcome {
-            "works" => answered == 0,
-            "fails" => answered == results.len(),
-            "mayFail" | "unknown" => false,
-            _ => anyhow::bail!("GET {path} has no outcome: {answer}"),
-        };
-        Ok(is_wrong.then(|| format!("why: {}; real: {}", answer["headline"], results[0].description)))
+        let (outcome, headline) = self.why(call.caller.name, call.authority(), call.request, statistics).await?;
+        let is_wrong = (outcome == "works" && answered == 0) || (outcome == "fails" && answered == results.len());
+        Ok(is_wrong.then(|| format!("why: {headline}; real: {}", results[0].description)))
     }
 
     async fn judge_refusals(&mut self) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@
 //! The seed fixes the steps, except where the control plane moves a rollout by itself.
 pub(crate) mod calls;
 mod dump;
+mod identity;
 mod judges;
 pub(crate) mod mesh;
 mod model;

@@ -45,6 +45,8 @@ pub struct MeshModel {
     /// The global policies of each zone that differs from the global control plane, because of a cut link or a restore.
     pub outdated: BTreeMap<&'static str, ModelPolicies>,
     pub stopped: BTreeSet<ModelProxy>,
+    /// The instance whose proxy has no certificate.
+    pub uncertified: Option<ModelProxy>,
     pub drained: BTreeSet<&'static str>,
     /// The zone whose ingress no other zone reaches.
     pub unreachable: Option<&'static str>,
@@ -91,7 +93,7 @@ impl MeshModel {
             let serve = |server: ModelProxy| self.serve(server, &caller, port, method, &path);
             // An instance that answers 503 does not count as healthy, because the caller retries elsewhere.
             let instances = self.instances(call, *service, |server| {
-                port == ModelPort::Tcp || !serve(server).contains(&ModelCallOutcome::Down)
+                self.uncertified != Some(server) && (port == ModelPort::Tcp || !serve(server).contains(&ModelCallOutcome::Down))
             });
             outcomes.extend(instances.is_empty().then_some(ModelCallOutcome::Down));
             let served = instances.into_iter().flat_map(serve);
@@ -112,8 +114,9 @@ impl MeshModel {
         self.outcomes(call).iter().all(ModelCallOutcome::is_answer)
     }
 
-    /// Returns what may happen to an HTTP request from a caller without a proxy.
+    /// Returns what may happen to a call from a caller without a proxy.
     pub fn plain_text_outcomes(&self, server: ModelProxy, request: ModelRequest) -> ExpectedCallOutcomes {
+        // Every port has a permission, so one without a certificate needs this mode too.
         let modes = self.inbound("MeshTLS", server, request.port, "");
         if modes.last().is_none_or(|tls| tls["mode"] != "Permissive") || self.stopped.contains(&server) {
             return [ModelCallOutcome::Down].into();
@@ -265,6 +268,9 @@ impl MeshModel {
 
     /// Returns what the sidecar of `server` may do with a request. `caller` is a SPIFFE ID, or empty for a caller without a certificate.
     fn serve(&self, server: ModelProxy, caller: &str, port: ModelPort, method: &str, path: &str) -> ExpectedCallOutcomes {
+        if self.uncertified == Some(server) && !caller.is_empty() {
+            return [ModelCallOutcome::Down].into();
+        }
         let permissions = self.inbound("MeshTrafficPermission", server, port, caller);
         let is_allowed = is_allowed(&permissions, caller, port, method, path);
         let asks = permissions.iter().any(|rule| rule["externalAuth"].is_object());
@@ -292,7 +298,7 @@ impl MeshModel {
     /// Returns what the authorization service may decide about a request at `server`: a refusal, or `None` if the request passes.
     fn authorize(&self, server: ModelProxy, port: ModelPort, method: &str, path: &str) -> impl Iterator<Item = Option<ModelCallOutcome>> {
         let path = format!("{CHECK_PREFIX}{path}");
-        let responses = if self.reaches(server, API) {
+        let responses = if self.reaches(server, API) && self.uncertified != Some(server) {
             self.serve(API, &server.spiffe_id(), ModelPort::Http, method, &path)
         } else {
             [ModelCallOutcome::Down].into()

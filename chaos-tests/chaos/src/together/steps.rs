@@ -49,9 +49,11 @@ pub enum RandomStepKind {
     CutIngress,
     /// Restores the global control plane from the last backup, confirms the deletions in the zones, and takes the next backup.
     Restore,
+    /// Takes the certificate from an instance, writes a MeshTLS and another policy, and gives the certificate back.
+    Identity,
 }
 
-const WEIGHTS: [(RandomStepKind, u32); 12] = [
+const WEIGHTS: [(RandomStepKind, u32); 13] = [
     (RandomStepKind::Write, 76),
     (RandomStepKind::Prune, 10),
     (RandomStepKind::Rollback, 8),
@@ -64,6 +66,7 @@ const WEIGHTS: [(RandomStepKind, u32); 12] = [
     (RandomStepKind::CutSync, 4),
     (RandomStepKind::CutIngress, 4),
     (RandomStepKind::Restore, 3),
+    (RandomStepKind::Identity, 6),
 ];
 /// A rollback goes back by at most this many steps.
 const ROLLBACK_STEPS: usize = 12;
@@ -120,6 +123,7 @@ impl Tester {
             RandomStepKind::CutSync => Box::pin(self.cut_sync()).await?,
             RandomStepKind::CutIngress => Box::pin(self.cut_ingress()).await?,
             RandomStepKind::Restore => Box::pin(self.restore()).await?,
+            RandomStepKind::Identity => Box::pin(self.lose_identity()).await?,
         }
         self.history.push((self.mesh.revision(GLOBAL).await?, self.model.global_policies()));
         self.history.drain(..self.history.len().saturating_sub(ROLLBACK_STEPS));
@@ -215,7 +219,7 @@ impl Tester {
     }
 
     /// Writes or deletes one policy with these further flags. Returns whether the command has succeeded.
-    async fn send(&mut self, key: &ModelPolicyKey, policy: Option<Value>, flags: &str) -> anyhow::Result<bool> {
+    pub(super) async fn send(&mut self, key: &ModelPolicyKey, policy: Option<Value>, flags: &str) -> anyhow::Result<bool> {
         let set = if key.owner == GLOBAL {
             format!("--set {SET} ")
         } else {
