@@ -66,7 +66,7 @@ pub enum DnsRedirectFlag {
 
 const AFTER_INSTALL: &str = "\
 Examples:
-  dataplane transparent-proxy install --inbound-ports 8080 --persist   the application listens on 8080
+  dataplane transparent-proxy install --inbound-ports 8080             the application listens on 8080
   dataplane transparent-proxy install --redirect-inbound=false         it only calls others
   dataplane transparent-proxy install --inbound-ports 8080 --dry-run   prints a script that does the same, needs no root
 
@@ -87,9 +87,9 @@ pub struct RedirectInstallArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Keep the redirection after a reboot: writes a systemd unit and its settings file
-    #[arg(long)]
-    persist: bool,
+    /// Keep the redirection after a reboot or a reload of the firewall: writes a systemd unit and its settings file [default: true where systemd runs]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    persist: Option<bool>,
 
     /// Write the files of --persist below this folder, for example to build a machine image
     #[arg(long, value_name = "DIR", default_value = "/", hide_short_help = true)]
@@ -365,7 +365,8 @@ impl RedirectInstallArgs {
         let config: Config = ursa_runtime::config::load_with_env(file, [], self.overrides())?;
         let mut host = host(&self.root);
         host.machine = host.machine.with_nameservers(self.nameserver.clone());
-        let program = self.persist.then(std::env::current_exe).transpose().map_err(Failure::Program)?;
+        let persists = self.persist.unwrap_or_else(|| self.persists_by_default(&host));
+        let program = persists.then(std::env::current_exe).transpose().map_err(Failure::Program)?;
         if self.dry_run {
             let (_, steps) = host.plan(&config, program.as_deref())?;
             print!("{}", plan::script(&steps));
@@ -383,6 +384,18 @@ impl RedirectInstallArgs {
             println!("\nDNS is not redirected yet: nobody listens on port {}.", settings.dns.port);
         }
         Ok(())
+    }
+
+    /// Whether the rules are those of a machine that systemd starts. The unit's own call does not persist, because the unit would restart itself.
+    fn persists_by_default(&self, host: &RedirectInstaller) -> bool {
+        let has_flags = self
+            .overrides()
+            .as_object()
+            .is_some_and(|flags| flags.values().any(|flag| !flag.is_null()));
+        let is_of_unit = self.config.as_ref() == Some(&host.files.settings()) && !has_flags && host.files.unit().exists();
+        // Only root can tell the network of systemd, and a script may be printed without root.
+        let is_for_machine = host.machine.has_network_of_init().unwrap_or(self.dry_run);
+        host.machine.has_systemd() && is_for_machine && self.nameserver.is_empty() && !is_of_unit
     }
 
     /// Returns the given flags as configuration overrides.
@@ -444,5 +457,51 @@ impl RedirectShowArgs {
             ShowFormat::Json => println!("{}", serde_json::to_string_pretty(&report).unwrap_or_default()),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::machine::MachineInspector;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        install: RedirectInstallArgs,
+    }
+
+    #[test]
+    fn install_persists_by_default_only_for_the_network_that_systemd_starts() {
+        let root = tempfile::tempdir().unwrap();
+        let persists = |flags: &str| {
+            let host = RedirectInstaller {
+                machine: MachineInspector::at(root.path()),
+                files: SystemdFiles::below(root.path()),
+                ..RedirectInstaller::default()
+            };
+            let arguments = ["install"].into_iter().chain(flags.split_whitespace());
+            Cli::parse_from(arguments).install.persists_by_default(&host)
+        };
+        let enter = |process: &str, network: &str| {
+            let folder = root.path().join(format!("proc/{process}/ns"));
+            let _absent = std::fs::remove_dir_all(&folder);
+            std::fs::create_dir_all(&folder).unwrap();
+            std::os::unix::fs::symlink(network, folder.join("net")).unwrap();
+        };
+        enter("1", "net:[1]");
+        enter("self", "net:[1]");
+        assert!(!persists("--inbound-ports 80"), "a container has no systemd");
+        std::fs::create_dir_all(root.path().join("run/systemd/system")).unwrap();
+        let files = SystemdFiles::below(root.path());
+        let of_unit = format!("--config {}", files.settings().display());
+        assert!(persists("--inbound-ports 80") && persists(&of_unit));
+        std::fs::create_dir_all(files.unit().parent().unwrap()).unwrap();
+        std::fs::write(files.unit(), "").unwrap();
+        assert!(!persists(&of_unit) && persists(&format!("{of_unit} --capture-all")));
+        enter("self", "net:[2]");
+        assert!(!persists("--inbound-ports 80"), "the rules are for another network");
     }
 }

@@ -116,6 +116,12 @@ impl MachineInspector {
         self.root.join("run/systemd/system").is_dir()
     }
 
+    /// Whether this process is in the network namespace of process 1. Returns `None` if it may not know.
+    pub fn has_network_of_init(&self) -> Option<bool> {
+        let namespace = |process: &str| self.root.join(format!("proc/{process}/ns/net")).read_link().ok();
+        Some(namespace("1")? == namespace("self")?)
+    }
+
     /// Whether the loopback interface has an IPv6 address; otherwise IPv6 is off.
     pub fn has_ipv6(&self) -> bool {
         self.addresses6().any(|(_, interface)| interface == "lo")
