@@ -110,7 +110,7 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "N", env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", help_heading = "Envoy")]
     pub concurrency: Option<u32>,
 
-    /// Folder for the bootstrap, sockets and Envoy's log; keep its path short [default: a temporary one]
+    /// Folder for the bootstrap, sockets and Envoy's log; keep its path short [default: one in ~/.local/state/ursa, else a temporary one]
     #[arg(long, alias = "config-dir", value_name = "DIR", env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_parser = path(), help_heading = "Envoy")]
     pub work_dir: Option<PathBuf>,
 
@@ -121,7 +121,13 @@ pub struct ProxyArgs {
     #[arg(long = "state-dir-default", hide = true, env = "STATE_DIRECTORY")]
     state_dir_default: Option<String>,
 
-    /// Store what Envoy has accepted, and start from it when no control plane answers; needs --work-dir [default: true]
+    #[arg(long = "state-home", hide = true, env = "XDG_STATE_HOME", value_parser = path())]
+    state_home: Option<PathBuf>,
+
+    #[arg(long = "home", hide = true, env = "HOME", value_parser = path())]
+    home: Option<PathBuf>,
+
+    /// Store what Envoy has accepted, and start from it when no control plane answers [default: true]
     #[arg(long, value_name = "BOOL", env = "STORE_CONFIG", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Envoy")]
     pub store_config: Option<bool>,
 
@@ -176,6 +182,7 @@ impl ProxyArgs {
             envoy: given_path(&self.envoy_default).cloned(),
             host_ip: given(&self.host_ip).map(str::to_owned),
             hot_restart: None,
+            state_home: crate::default_folder::state_home(self.state_home.as_deref(), self.home.as_deref()),
             // Source: systemd.exec(5), "$STATE_DIRECTORY", which joins several paths by colons.
             state_dir: given(&self.state_dir_default)
                 .and_then(|paths| paths.split(':').next())

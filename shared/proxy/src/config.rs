@@ -42,12 +42,12 @@ pub struct ProxyConfig {
     pub app_probes: Vec<String>,
     /// The Envoy to run.
     pub envoy: EnvoyConfig,
-    /// Folder for the bootstrap, sockets and Envoy's log, created with mode 0700 if missing. If unset, a temporary folder is used and removed at
-    /// exit. Keep the path short: a unix socket's path holds at most 107 bytes.
+    /// Folder for the bootstrap, sockets and Envoy's log, created with mode 0700 if missing. Default: one in the user's state directory, else a
+    /// temporary one. Keep the path short: a unix socket's path holds at most 107 bytes.
     pub work_dir: Option<PathBuf>,
     /// Folder for the stored configuration, created with mode 0700 if missing. Default: systemd's `$STATE_DIRECTORY`, else `work_dir`.
     pub state_dir: Option<PathBuf>,
-    /// Whether the proxy stores what Envoy has accepted, and starts from it when no control plane answers. It needs `work_dir`. Default true.
+    /// Whether the proxy stores what Envoy has accepted, and starts from it when no control plane answers. Default true.
     pub store_config: bool,
     /// Settings for draining and stopping the proxy.
     pub drain: DrainConfig,

@@ -29,6 +29,7 @@ pub mod call_log;
 pub mod config;
 pub mod control_plane;
 pub mod counters;
+mod default_folder;
 pub mod drain;
 pub mod envoy;
 pub mod host;

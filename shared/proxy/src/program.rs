@@ -95,6 +95,8 @@ pub struct HostEnvironment {
     pub host_ip: Option<String>,
     /// Allows hot restarts. A replaced process keeps its connections for at most this long.
     pub hot_restart: Option<Duration>,
+    /// The user's state directory, which has the default of the working folder.
+    pub state_home: Option<PathBuf>,
     /// The first path in `$STATE_DIRECTORY`, which is the default of the state folder.
     pub state_dir: Option<PathBuf>,
 }
@@ -193,6 +195,10 @@ pub fn run(
         let hot_restart = hot_restart.transpose().map_err(Error::HotRestart)?.flatten().map(Arc::new);
         let sockets = hot_restart.as_ref().map(|hot| hot.sockets()).unwrap_or_default();
         let retired = hot_restart.as_ref().map(|hot| hot.retired()).unwrap_or_default();
+        if let Some(home) = host.state_home.filter(|_| config.work_dir.is_none() && config.store_config) {
+            let zone = config.control_plane.addresses.join(",");
+            config.work_dir = crate::default_folder::create(&home, &[&spec.mesh, &spec.name, &zone]);
+        }
         let folder = Folder::open(config.work_dir.as_deref(), &sockets)?;
         let has_token = token.is_some() || config.account_token_file.is_some();
         let client = client.with_store(open_store(&config, spec.identity(&folder.path, has_token), &folder.path, &metrics));
