@@ -9,7 +9,7 @@ source .ci/lib.sh
 .ci/tools openapi-python-client
 tools=$(dirname "$(readlink -f "$CACHE/tools/bin/openapi-python-client")") out=$DEMO/generated
 mkdir -p "$out"
-curl -fsS --cacert "$DEMO/pki/ca/ca.crt" -o "$out/openapi.json" https://127.0.100.1:5682/openapi.json
+curl -fsS --cacert "$DEMO/pki/ca/ca.crt" -H "authorization: Bearer $(cat "$DEMO/global-1/admin-user-token")" -o "$out/openapi.json" https://127.0.100.1:5682/openapi.json
 # The hooks only format the code.
 echo 'post_hooks: []' >"$out/config.yaml"
 "$tools/openapi-python-client" generate --path "$out/openapi.json" --config "$out/config.yaml" --meta none \

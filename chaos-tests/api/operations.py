@@ -65,12 +65,13 @@ class Plane:
     def __init__(self, host: str, folder: Path, ca: Path) -> None:
         self.host, self.tls = host, ssl.create_default_context(cafile=ca)
         self.token = (folder / "admin-user-token").read_text().strip()
-        document = json.loads(self.send("GET", "/openapi.json", None, False)[2])
+        document = json.loads(self.send("GET", "/openapi.json", None, self.token)[2])
+        self.reader = self.send("POST", "/tokens/user", {"name": "reader", "validFor": "1h"}, self.token)[2].decode().strip()
         self.schemas = document["components"]["schemas"]
         self.operations = {f"{method.upper()} {path}": one for path, item in document["paths"].items() for method, one in item.items()}
 
-    def send(self, method: str, url: str, body: Json, as_admin: bool) -> tuple[int, str, bytes]:
-        headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {self.token}"} if as_admin else {})
+    def send(self, method: str, url: str, body: Json, token: str) -> tuple[int, str, bytes]:
+        headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
         with contextlib.closing(http.client.HTTPSConnection(self.host, 5682, context=self.tls, timeout=PATIENCE)) as connection:
             connection.request(method, url, None if body is None else json.dumps(body).encode(), headers)
             response = connection.getresponse()
@@ -93,12 +94,17 @@ class Plane:
             failures.add(f"{what}: the parameters {undeclared} are not declared")
         if body is not None:
             self.validate(f"the request of {what}", operation["requestBody"]["content"], body)
-        status, media, data = self.send(method, url, body, False)
-        if "security" in operation:
-            if status != 403:
+        is_public = {} in operation.get("security", [])
+        status, media, data = self.send(method, url, body, "")
+        if not is_public:
+            if status != 401:
                 failures.add(f"{what}: status {status} without a token")
+            status, media, data = self.send(method, url, body, self.reader)
+        if "security" in operation and not is_public:
+            if status != 403:
+                failures.add(f"{what}: status {status} without a role")
             self.validate(f"the denial of {what}", responses["default"]["content"], json.loads(data))
-            status, media, data = self.send(method, url, body, True)
+            status, media, data = self.send(method, url, body, self.token)
         content = responses.get(str(status), {}).get("content", {})
         if media not in content:
             failures.add(f"{what}: status {status} with {media} is not declared: {data[:500]!r}")
@@ -163,7 +169,7 @@ def change(plane: Plane) -> None:
         plane.call(f"POST {rollouts}/{{name}}/_{action}", name=rollout["name"])
     # The demo has nothing to upgrade, so the start can only be refused.
     upgrade = "POST /meshes/{mesh}/_upgrade-proxies"
-    status, _, said = plane.send("POST", "/meshes/default/_upgrade-proxies", plane.example(upgrade), True)
+    status, _, said = plane.send("POST", "/meshes/default/_upgrade-proxies", plane.example(upgrade), plane.token)
     if status == 409 and b"up to date" in said:
         succeeded.add(upgrade)
     for action in "drain", "undrain":
@@ -260,7 +266,8 @@ def lose_a_zone(plane: Plane) -> None:
     with empty_zone(plane) as folder:
         until("the zone has the mesh", lambda: plane.call("GET /meshtrusts", zone="spare")["items"])
         policy = plane.example("PUT /meshes/{mesh}/meshtimeouts/{name}") | {"name": "lost", "labels": {"kuma.io/origin": "zone"}}
-        Plane("127.0.9.1", folder, folder / "tls/ca.crt").send("PUT", "/meshes/default/meshtimeouts/lost", policy, True)
+        zone = Plane("127.0.9.1", folder, folder / "tls/ca.crt")
+        zone.send("PUT", "/meshes/default/meshtimeouts/lost", policy, zone.token)
         until("the zone has sent its policy", lambda: plane.call("GET /meshtimeouts", zone="spare")["items"])
     with empty_zone(plane):
         until("the removal is held", lambda: any(item["kind"] == "MeshTimeout" for item in plane.call("GET /held-removals")["items"]))

@@ -28,7 +28,7 @@ pub struct SavedContext {
     /// The CA that signed the control plane's certificates, as PEM. If empty, this machine's CAs are trusted.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca: String,
-    /// The user's token. Empty for anonymous access, which may read most things.
+    /// The user's token. Empty for a control plane that allows anonymous reads.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token: String,
     /// The default mesh.

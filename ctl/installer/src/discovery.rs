@@ -1,4 +1,4 @@
-//! Discovers all nodes of this machine's control planes with `GET /cluster`, so that the machine does not depend on the node that enrolled it.
+//! Discovers all nodes of this machine's control planes with `POST /tokens/nodes`, so that the machine does not depend on the node that enrolled it.
 use std::path::Path;
 
 use hyper::Method;
@@ -7,12 +7,11 @@ use ursa_api::tokens::NodeAddresses;
 use ursa_ctl_client::addresses;
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::SavedContext;
-use ursa_ctl_client::error::FailureExitCode;
 
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
 use crate::login::login;
-use crate::plane::{Plane, hosts, nodes};
+use crate::plane::{Plane, hosts};
 use crate::record::{Record, Workload};
 use crate::stop::{InstallError, Result};
 use crate::system;
@@ -24,7 +23,7 @@ const MAX_ADDRESSES: usize = 16;
 /// Fetches the node addresses of the control plane that enrolled this machine, and adds them to `record`. `ca` is that control plane's CA,
 /// and `token` is this machine's token for it. A failure is only printed, because the machine can keep using the addresses that it has.
 pub(crate) fn learn(record: &mut Record, ca: &str, token: &str) {
-    if record.entrance.is_empty() {
+    if record.entrance.is_empty() || token.is_empty() {
         return;
     }
     let ask = || {
@@ -33,15 +32,8 @@ pub(crate) fn learn(record: &mut Record, ca: &str, token: &str) {
             ca: ca.to_owned(),
             ..SavedContext::default()
         };
-        let mut client = BlockingClient::new(&context)?;
-        match client.read_as("/cluster") {
-            // The control plane allows no anonymous reads.
-            Err(why) if why.exit() == FailureExitCode::Denied => {
-                let answer = client.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token})))?;
-                typed::<NodeAddresses>(&answer.body).map(|addresses| addresses.nodes)
-            }
-            cluster => cluster.map(nodes),
-        }
+        let answer = BlockingClient::new(&context)?.call(Method::POST, "/tokens/nodes", Some(&json!({"token": token.trim()})))?;
+        typed::<NodeAddresses>(&answer.body).map(|addresses| addresses.nodes)
     };
     let hosts: Vec<String> = match ask() {
         Ok(nodes) => hosts(&nodes).map(str::to_owned).collect(),

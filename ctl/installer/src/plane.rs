@@ -225,7 +225,7 @@ impl LocalClient {
 }
 
 /// Extracts the node addresses from a `GET /cluster` response. A standalone node has none.
-pub(crate) fn nodes(cluster: ClusterView) -> BTreeMap<u64, String> {
+fn nodes(cluster: ClusterView) -> BTreeMap<u64, String> {
     let members = cluster.members.into_iter().map(|member| (member.id, member.address));
     members.filter(|(_, address)| !address.is_empty()).collect()
 }

@@ -168,7 +168,7 @@ total() { sed -n "s/^calls: //p" "$out/log/calls-$1"; }
 failures() { grep -c '^failed' "$out/log/calls-$1" || true; }
 # answers MACHINE: whether desk or shop is answered by it.
 answers() { has "\"$1\"" get demo-desk "$web" || has "\"$1\"" get demo-shop "$web"; }
-left() { on demo-east curl -sSk "https://localhost:5682/events?subject=Dataplane/web-demo-web-1-$(address demo-web-1 | tr . -)&reason=ProxyDisconnected" | grep -q '"reason"'; }
+left() { on demo-east curl -sSk -H "authorization: Bearer $(on demo-east cat /var/lib/ursa/zone-cp/admin-user-token)" "https://localhost:5682/events?subject=Dataplane/web-demo-web-1-$(address demo-web-1 | tr . -)&reason=ProxyDisconnected" | grep -q '"reason"'; }
 
 step "4. A machine reboots, one dies, and a zone is upgraded, under constant calls"
 constant_calls desk-web demo-desk "$web"

@@ -27,7 +27,7 @@ function Login() {
   const enter = (event) => {
     event.preventDefault();
     token.set(text.trim());
-    window.location.hash = '#/';
+    if (address()[0] === 'login') window.location.hash = '#/';
   };
   return html`<h1>Log in</h1>
     <form onSubmit=${enter}>
@@ -72,10 +72,9 @@ function page(address) {
 }
 
 /** Shows the logged-in user with a logout button, or a login link. */
-function Who() {
-  const { answer } = useAnswer('/who-am-i');
+function Who({ user }) {
   if (!token.get()) return html`<a href="#/login">Log in</a>`;
-  return html`${answer?.name} <button onClick=${() => token.set('')}>Log out</button>`;
+  return html`${user?.name} <button onClick=${() => token.set('')}>Log out</button>`;
 }
 
 /** Says that the control plane does not answer, and since when. */
@@ -90,6 +89,8 @@ const address = () => window.location.hash.replace(/^#?\/?/, '').split('/').filt
 function App() {
   const [shown, show] = useState(address());
   const { answer: site } = useAnswer('/');
+  const { answer: user, error } = useAnswer('/who-am-i');
+  const needsLogin = !token.get() && error?.status === 401;
   const main = useRef(null);
   const first = useRef(shown);
   const plane = site?.zone ? `zone ${site.zone}` : 'global';
@@ -108,10 +109,10 @@ function App() {
     <header>
       <${Skip} target=${main}>Skip to content<//>
       <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> Ursa <span class="quiet">${site && plane}</span></a>
-      <${Menu} address=${shown} isZone=${Boolean(site?.zone)}><span class="who"><${Who} /></span><//>
+      <${Menu} address=${shown} isZone=${Boolean(site?.zone)}><span class="who"><${Who} user=${user} /></span><//>
     </header>
     <${Trouble} />
-    <main key=${shown.join('/')} ref=${main} tabindex="-1">${page(shown)}</main>
+    <main key=${shown.join('/')} ref=${main} tabindex="-1">${needsLogin ? html`<${Login} />` : page(shown)}</main>
     <footer class="quiet">${site?.hostname} ${site?.version?.split('.ursa.').at(-1)}</footer>`;
 }
 

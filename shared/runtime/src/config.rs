@@ -112,7 +112,7 @@ where
     add(Layer::of(Source::Flags, overrides), &mut problems);
     if let Some((defaults, others)) = layers.split_first() {
         let given = merge(others);
-        doubts::of_empty_keys(&name, &empty_keys, &given, &mut problems, warnings);
+        warnings.extend(doubts::of_empty_keys(&name, &empty_keys, &given));
         warnings.extend(doubts::of_times(&merge(std::slice::from_ref(defaults)), &given));
     }
     match extract(&mut layers, &mut problems, warnings) {

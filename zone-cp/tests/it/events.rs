@@ -73,7 +73,12 @@ impl ZoneCp {
     async fn ask(&self, port: u16, method: &str, path: &str, body: &str) -> TlsStream<TcpStream> {
         let mut stream = self.connect(port).await.unwrap();
         let length = body.len();
-        let head = format!("{method} {path} HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n");
+        let mut head = format!("{method} {path} HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\nconnection: close\r\ncontent-length: {length}\r\n");
+        if port == self.api {
+            let token = std::fs::read_to_string(self.data.join("admin-user-token")).unwrap();
+            head += &format!("authorization: Bearer {token}\r\n");
+        }
+        head += "\r\n";
         stream.write_all((head + body).as_bytes()).await.unwrap();
         stream
     }

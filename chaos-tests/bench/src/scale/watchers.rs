@@ -220,12 +220,14 @@ pub async fn run(options: &WatchBenchOptions, bin: &Path, data: &Path, report: &
 
     report.step(&format!("{watchers} clients watch {policies} policies"));
     let target = global_cp.api().target().clone();
+    let token = std::fs::read_to_string(global_cp.data_dir().join("admin-user-token"))?;
     let (mut running, mut clients) = (JoinSet::new(), Vec::new());
     let began = Instant::now();
     for first in (0..watchers).step_by(AT_ONCE) {
         for _ in first..watchers.min(first + AT_ONCE) {
             let request = Request::get(format!("/meshes/{MESH}/meshtimeouts?watch=true&name=policy-"))
                 .header(header::HOST, target.authority())
+                .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
                 .body(Full::default())?;
             let got = Arc::new(Mutex::new(Received::default()));
             clients.push(got.clone());

@@ -57,8 +57,7 @@ impl LeakTestMesh {
         };
         for name in PLANES {
             let zone = ZONES.contains(&name).then_some(name);
-            let plane = site.builder.control_plane(zone, name, site.ip(name));
-            let mut plane = plane.settings(json!({"login": {"anonymous_reads": false}}));
+            let mut plane = site.builder.control_plane(zone, name, site.ip(name));
             if zone.is_some() {
                 let token = site.builder.zone_token(&site.api("global"), name, name).await.unwrap();
                 plane = plane.global([site.address("global", port::KDS)], &site.builder.ca_file("global"), &token);

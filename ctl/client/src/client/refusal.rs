@@ -7,6 +7,7 @@ use crate::error::{Error, FailureExitCode};
 // Titles and details of errors in Kuma's REST API, which has no codes for them. Ursa sends the same.
 // Source: Kuma, `pkg/core/rest/errors/error_handler.go` and `pkg/api-server/resource_endpoints.go`.
 const ACCESS_DENIED: &str = "Access Denied";
+const NOT_AUTHENTICATED: &str = "Invalid authentication data";
 const NO_MESH: &str = "Failed to retrieve Mesh";
 const INVALID: &str = "Resource is not valid";
 const NOT_FOUND: &str = "Not found";
@@ -35,6 +36,10 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
     }
     let exit = match status {
         StatusCode::NOT_FOUND => FailureExitCode::NotFound,
+        StatusCode::UNAUTHORIZED if token.is_empty() && title == NOT_AUTHENTICATED => {
+            message = format!("{address} needs a token: give one with --token-file, or run `ursactl login`");
+            FailureExitCode::Denied
+        }
         StatusCode::UNAUTHORIZED => {
             message = format!(
                 "{address} does not accept the token: it has expired, is revoked, or belongs to another control plane; run `ursactl login` with a new one"
@@ -90,5 +95,12 @@ mod tests {
         let refused = |title: &str| explain(StatusCode::FORBIDDEN, Some(&json!({"title": title, "detail": "no"})), "cp:1", "").to_string();
         assert!(refused("Access Denied").contains("not logged in"));
         assert_eq!(refused("Not enrolled"), "no");
+    }
+
+    #[test]
+    fn missing_token_is_told_apart_from_a_refused_one() {
+        let body = json!({"title": NOT_AUTHENTICATED});
+        let message = |token| explain(StatusCode::UNAUTHORIZED, Some(&body), "cp:1", token).to_string();
+        assert!(message("").contains("needs a token") && message("t").contains("does not accept the token"));
     }
 }

@@ -1,27 +1,24 @@
 //! Configuration of authentication for the REST API.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 use ursa_rest::oidc::OidcSettings;
 use ursa_runtime::config::ConfigProblems;
 
 /// How users authenticate.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthConfig {
-    /// Whether most things can be read without a token, as with Kuma. With `false`, reading needs a valid token. Default true.
+    /// Whether most things can be read without a token, as with Kuma. That includes the credentials in policies. Default false.
     pub anonymous_reads: bool,
+    /// Where the node keeps the administrator's token. `admin-user-token` in the data folder is then a link to this file, so that a copy of
+    /// the folder lacks the token. Default: none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admin_token_file: Option<PathBuf>,
     /// The OIDC provider whose tokens are accepted in addition to this control plane's own. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<OidcSettings>,
-}
-
-impl Default for AuthConfig {
-    fn default() -> Self {
-        Self {
-            anonymous_reads: true,
-            oidc: None,
-        }
-    }
 }
 
 impl AuthConfig {

@@ -75,7 +75,7 @@ impl Default for AccessConfig {
         Self {
             admin_users: [ADMIN.to_owned()].into(),
             admin_groups: [ADMIN.to_owned()].into(),
-            anonymous_reads: true,
+            anonymous_reads: false,
         }
     }
 }

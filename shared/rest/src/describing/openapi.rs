@@ -31,7 +31,7 @@ pub(super) fn document(shared: &Shared) -> Value {
             "description": "The resource API of a control plane. It is Kuma's, with additions: every answer names its revision (`ursa-revision`), and a write may carry an `idempotency-key`.",
         },
         "servers": [{"url": "/"}],
-        "security": [{}, {"token": []}],
+        "security": [{"token": []}],
         "paths": paths,
         "components": {
             "schemas": schemas,
@@ -100,6 +100,9 @@ fn describe(operation: &ApiOperation, requests: &mut SchemaGenerator, responses:
         "parameters": in_path.chain(operation.parameters().map(parameter)).chain(request_headers(operation)).collect::<Vec<_>>(),
         "responses": answers,
     });
+    if operation.right == RequiredPermission::Public {
+        described["security"] = json!([{}, {"token": []}]);
+    }
     if let Some(needed) = needed(operation) {
         described["security"] = json!([{"token": []}]);
         described["description"] = json!(format!("Needs {needed}. {}", operation.condition).trim_end());

@@ -178,7 +178,7 @@ async fn audit_log_names_who_and_what_and_no_token() {
     assert!(line("write").contains(&format!("revision={}", issued.1)), "{text}");
     assert!(line("token_issued").contains("subject=\"z\""), "{text}");
     assert!(
-        line("denied").contains("/globalsecrets") && line("denied").contains("anonymous"),
+        line("denied").contains("/globalsecrets") && line("denied").contains("reader"),
         "{text}"
     );
     assert!(line("token_refused").contains("/meshes"), "{text}");

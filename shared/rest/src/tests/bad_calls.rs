@@ -11,7 +11,7 @@ use super::{
 
 #[tokio::test]
 async fn invalid_caller_tokens_get_the_expected_errors() {
-    let server = Server::global().await;
+    let server = Server::global().await.with_anonymous_reads();
     let now = OffsetDateTime::now_utc();
     let admin = UserClaims {
         name: ursa_backend::ADMIN.into(),
@@ -123,15 +123,15 @@ async fn invalid_caller_tokens_get_the_expected_errors() {
         "/secrets",
         "/meshes/default/secrets/x",
     ] {
-        gets! { t;
-            "secrets without a token", path => 403, denied, "cannot access the resource of type";
+        rows! { t;
+            "secrets without a token", As::Nobody, "GET", path, "", Body::empty() => 403, denied, "cannot access the resource of type";
         }
         rows! { t;
             "secrets for a plain user", As::Token(plain.clone()), "GET", path, "", Body::empty() => 403, denied, "jane";
         }
     }
-    gets! { t;
-        "the configuration without a token", "/config" => 403, denied, "cannot access control-plane metadata";
+    rows! { t;
+        "the configuration without a token", As::Nobody, "GET", "/config", "", Body::empty() => 403, denied, "cannot access control-plane metadata";
     }
     for (path, what) in [
         ("dataplane", "generate dataplane token"),

@@ -104,7 +104,7 @@ name: shop
     apply(&server, "", "").await.is(400);
     apply(&server, "?dryrun=true", BOTH).await.is(400);
     let request = Request::post("/changesets").header(header::CONTENT_TYPE, "application/yaml");
-    server.send(request.body(Body::from(BOTH)).unwrap()).await.is(403);
+    server.send(request.body(Body::from(BOTH)).unwrap()).await.is(401);
 }
 
 #[tokio::test]

@@ -172,7 +172,7 @@ async fn invalid_event_queries_are_rejected_with_reasons() {
         "pages of a stream", "/events?follow=true&offset=3" => 400, title, "cannot be used with follow";
         "secrets", "/events?subject=Secret/default/x" => 403, "Access Denied", "Secret";
     }
-    let bad = Request::get("/events?follow=true").header("last-event-id", "x");
+    let bad = server.read("/events?follow=true").header("last-event-id", "x");
     let got = server.send(bad.body(Body::empty()).unwrap()).await.is(400);
     assert!(got.text().contains("Last-Event-ID"));
     table.check().await;
@@ -203,7 +203,7 @@ struct Stream(Body);
 
 impl Stream {
     async fn open(server: &Server, path: &str, last: Option<u64>) -> Self {
-        let mut request = Request::get(path).header(header::ACCEPT, "text/event-stream");
+        let mut request = server.read(path).header(header::ACCEPT, "text/event-stream");
         if let Some(last) = last {
             request = request.header("last-event-id", last.to_string());
         }

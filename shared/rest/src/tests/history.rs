@@ -271,7 +271,7 @@ async fn history_enforces_the_same_access_as_current_reads() {
     let somebody = server.user_token("somebody", &["team"]);
     for token in ["", &somebody] {
         let ask = async |path: &str| {
-            let mut request = Request::get(path);
+            let mut request = server.read(path);
             if !token.is_empty() {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }

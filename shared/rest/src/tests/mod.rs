@@ -219,9 +219,38 @@ impl Server {
         }
     }
 
-    /// A request without a token.
+    /// The `Authorization` header of a user without roles, who may only read.
+    fn reader(&self) -> String {
+        // Signing is slow. Servers with the same administrator's token have the same key.
+        static READERS: parking_lot::Mutex<std::collections::BTreeMap<String, String>> =
+            parking_lot::Mutex::new(std::collections::BTreeMap::new());
+        let sign = || format!("Bearer {}", self.user_token("reader", &[]));
+        READERS.lock().entry(self.admin.clone()).or_insert_with(sign).clone()
+    }
+
+    /// Begins a GET of a user without roles.
+    fn read(&self, path: &str) -> http::request::Builder {
+        Request::get(path).header(header::AUTHORIZATION, self.reader())
+    }
+
+    /// A request of a user without roles.
     async fn get(&self, path: &str) -> Got {
-        self.send(Request::get(path).body(Body::empty()).unwrap()).await
+        self.send(self.read(path).body(Body::empty()).unwrap()).await
+    }
+
+    /// Switches on `login.anonymous_reads`.
+    fn with_anonymous_reads(self) -> Self {
+        let info = ServerInfo {
+            hostname: "h".into(),
+            version: ServerInfo::DEFAULT_VERSION.into(),
+            instance_id: "i-1".into(),
+            based_on_kuma: None,
+        };
+        let backend = Arc::new(self.memory.clone());
+        let mut api = ApiContext::new(ControlPlaneMode::Global, backend, info, json!({}), self.stages.clone());
+        api.access.anonymous_reads = true;
+        let router = router(api);
+        Self { router, ..self }
     }
 
     /// A request of the administrator.

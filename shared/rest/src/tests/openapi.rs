@@ -95,16 +95,25 @@ async fn every_schema_has_a_name_of_its_own() {
 }
 
 #[tokio::test]
-async fn caller_without_a_token_is_denied_where_the_document_says_so() {
+async fn caller_without_a_token_or_role_is_denied_where_the_document_says_so() {
     for server in [Server::global().await, Server::zone().await] {
         // A rotation looks for its MeshIdentity first. The test beside the demo covers it.
         for (path, method, operation) in operations(&description(&server).await).filter(|(path, ..)| !path.ends_with("_rotation")) {
-            let request = http::Request::builder()
-                .method(method.to_ascii_uppercase().as_str())
-                .uri(filled(path));
-            let response = server.router.clone().oneshot(request.body(axum::body::Body::empty()).unwrap());
-            let status = response.await.unwrap().status();
-            assert_eq!(status == 403, operation["security"].is_array(), "{method} {path}: {status}");
+            let request = || {
+                http::Request::builder()
+                    .method(method.to_ascii_uppercase().as_str())
+                    .uri(filled(path))
+            };
+            let status = async |request: http::request::Builder| {
+                let response = server.router.clone().oneshot(request.body(axum::body::Body::empty()).unwrap());
+                response.await.unwrap().status()
+            };
+            let is_public = operation["security"][0] == json!({});
+            let of_nobody = status(request()).await;
+            assert_eq!(of_nobody == 401, !is_public, "{method} {path}: {of_nobody}");
+            let of_reader = status(request().header("authorization", server.reader())).await;
+            let needs_role = operation["security"].is_array() && !is_public;
+            assert_eq!(of_reader == 403, needs_role, "{method} {path}: {of_reader}");
         }
     }
 }
@@ -135,7 +144,7 @@ async fn added_route_is_checked_and_described_by_its_declaration() {
     let router = crate::router_with(api, more);
     let server = Server { router, ..server };
     for (path, status) in [("/open?mesh=a", 200), ("/open?zone=a", 400), ("/closed", 403), ("/forgetful", 500)] {
-        let request = http::Request::get(path).body(axum::body::Body::empty()).unwrap();
+        let request = server.read(path).body(axum::body::Body::empty()).unwrap();
         assert_eq!(server.router.clone().oneshot(request).await.unwrap().status(), status, "{path}");
     }
     let open = &description(&server).await["paths"]["/open"]["get"];

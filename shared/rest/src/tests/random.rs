@@ -187,7 +187,7 @@ proptest! {
                 "/meshes/default/dataplanes/d".to_owned(),
             ] {
                 let Ok(uri) = format!("{path}?{query}").parse::<http::Uri>() else { continue };
-                let got = server.send(Request::get(uri).body(Body::empty()).unwrap()).await;
+                let got = server.send(Request::get(uri).header(header::AUTHORIZATION, server.reader()).body(Body::empty()).unwrap()).await;
                 assert!(got.status.as_u16() < 500, "{path}?{query}: {}", got.text());
             }
         });
@@ -223,7 +223,7 @@ proptest! {
         let Ok(uri) = target.parse::<http::Uri>() else { return Ok(()) };
         RUNTIME.block_on(async {
             let server = Server::global().await;
-            let got = server.send(Request::get(uri).body(Body::empty()).unwrap()).await;
+            let got = server.send(Request::get(uri).header(header::AUTHORIZATION, server.reader()).body(Body::empty()).unwrap()).await;
             assert!(got.status.as_u16() < 500, "{target}: {}", got.text());
         });
     }

@@ -148,7 +148,8 @@ async fn lists_are_sorted_filtered_and_paginated() {
     assert_eq!(names(&all), ["default/a", "default/b", "default/c", "other/a"]);
     assert_eq!((all["total"].as_u64(), &all["next"]), (Some(4), &Value::Null));
 
-    let first = Request::get("/meshes/default/meshtrafficpermissions?size=2&filter%5Blabels.kuma.io/mesh%5D=default")
+    let first = server
+        .read("/meshes/default/meshtrafficpermissions?size=2&filter%5Blabels.kuma.io/mesh%5D=default")
         .header(header::HOST, "cp.example:5682")
         .body(Body::empty())
         .unwrap();
@@ -177,7 +178,8 @@ async fn lists_are_sorted_filtered_and_paginated() {
     assert_eq!(names(&server.get("/meshtrafficpermissions?name=b").await.json()), ["default/b"]);
     let beyond = server.get("/meshtrafficpermissions?offset=100").await.is(200).json();
     assert_eq!(beyond, json!({"total": 4, "items": [], "next": null}));
-    let mut tls = Request::get("/meshtrafficpermissions?size=1")
+    let mut tls = server
+        .read("/meshtrafficpermissions?size=1")
         .header(header::HOST, "cp:5682")
         .body(Body::empty())
         .unwrap();

@@ -213,30 +213,19 @@ async fn invalid_role_rule_is_rejected_by_field() {
 }
 
 #[tokio::test]
-async fn reads_need_a_token_if_anonymous_reads_are_off() {
-    let (memory, _) = bootstrapped(&ControlPlaneMode::Global).await;
-    let info = ServerInfo {
-        hostname: "h".into(),
-        version: ServerInfo::DEFAULT_VERSION.into(),
-        instance_id: "i-1".into(),
-        based_on_kuma: None,
+async fn reads_need_a_token_unless_anonymous_reads_are_on() {
+    let statuses = async |server: &Server| {
+        let mut all = Vec::new();
+        for path in ["/", "/meshes", "/meshhttproutes", "/who-am-i", "/global-secrets"] {
+            all.push(server.send(Request::get(path).body(Body::empty()).unwrap()).await.status.as_u16());
+        }
+        all
     };
-    let mut api = ApiContext::new(
-        ControlPlaneMode::Global,
-        Arc::new(memory),
-        info,
-        json!({}),
-        PropagationLog::default(),
-    );
-    api.access.anonymous_reads = false;
-    let router = router(api);
-    let status = async |path: &str| {
-        let request = Request::get(path).body(Body::empty()).unwrap();
-        router.clone().oneshot(request).await.unwrap().status().as_u16()
-    };
+    assert_eq!(statuses(&Server::global().await).await, [200, 401, 401, 401, 401]);
+    assert_eq!(statuses(&Server::zone().await).await, [200, 401, 401, 401, 401]);
     assert_eq!(
-        [status("/").await, status("/meshes").await, status("/who-am-i").await],
-        [200, 401, 401]
+        statuses(&Server::global().await.with_anonymous_reads()).await,
+        [200, 200, 200, 200, 403]
     );
 }
 

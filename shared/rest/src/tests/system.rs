@@ -77,7 +77,8 @@ async fn resource_kinds_and_policies_are_listed() {
 async fn kinds_unknown_to_kumactl_are_hidden_from_it() {
     let server = Server::global().await;
     let has = async |agent: &str| {
-        let request = Request::get("/_resources")
+        let request = server
+            .read("/_resources")
             .header(header::USER_AGENT, agent)
             .body(Body::empty())
             .unwrap();
@@ -93,7 +94,7 @@ async fn who_am_i_names_the_caller_and_config_is_redacted() {
     let server = Server::global().await;
     assert_eq!(
         server.get("/who-am-i").await.is(200).json(),
-        json!({"name": "mesh-system:anonymous", "groups": ["mesh-system:unauthenticated"]})
+        json!({"name": "reader", "groups": ["mesh-system:authenticated"]})
     );
     assert_eq!(
         server.admin_get("/who-am-i").await.is(200).json(),
@@ -214,7 +215,7 @@ async fn reads_without_a_leader_fail_unless_stale_is_allowed() {
         ("1", Some("Service unavailable"))
     );
     server.get("/meshes?stale=true").await.is(200);
-    let header = Request::get("/meshes").header("ursa-stale", "true").body(Body::empty()).unwrap();
+    let header = server.read("/meshes").header("ursa-stale", "true").body(Body::empty()).unwrap();
     server.send(header).await.is(200);
     server.get("/").await.is(200);
     server

@@ -5,6 +5,7 @@ use super::*;
 /// The sender of a request.
 pub(super) enum As {
     Admin,
+    Reader,
     Nobody,
     Token(String),
 }
@@ -45,6 +46,7 @@ impl<'a> Table<'a> {
         match who {
             As::Admin => request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.server.admin)),
             As::Token(token) => request = request.header(header::AUTHORIZATION, format!("Bearer {token}")),
+            As::Reader => request = request.header(header::AUTHORIZATION, self.server.reader()),
             As::Nobody => {}
         }
         if !content.is_empty() {
@@ -85,7 +87,7 @@ impl<'a> Table<'a> {
             assert!(!got.header("ursa-revision").is_empty(), "{what}: no revision");
             assert_eq!(self.server.memory.fingerprint(), before, "{what}: something stored was changed");
         }
-        self.server.get("/meshes/default").await.is(200);
+        self.server.admin_get("/meshes/default").await.is(200);
     }
 }
 
@@ -104,10 +106,10 @@ macro_rules! puts {
     };
 }
 
-/// Builds test cases that send a GET without a token: `what, path => status, title, part of the response;`.
+/// Builds test cases that send a GET of a user without roles: `what, path => status, title, part of the response;`.
 macro_rules! gets {
     ($table:ident; $($what:expr, $path:expr => $status:expr, $title:expr, $says:expr;)*) => {
-        $($table.row($what, As::Nobody, "GET", $path, "", Body::empty(), $status, $title, $says);)*
+        $($table.row($what, As::Reader, "GET", $path, "", Body::empty(), $status, $title, $says);)*
     };
 }
 

@@ -25,7 +25,8 @@ struct Stream {
 
 impl Stream {
     async fn open(server: &Server, path: &str, accept: &str, last: &str, token: &str) -> Self {
-        let mut request = Request::get(path);
+        let (mut request, reader) = (Request::get(path), server.reader());
+        let token = if token.is_empty() { reader.as_str() } else { token };
         for (name, value) in [("accept", accept), ("last-event-id", last), ("authorization", token)] {
             if !value.is_empty() {
                 request = request.header(name, value);
@@ -239,7 +240,7 @@ async fn invalid_watch_request_is_rejected_with_advice() {
         "secrets", "/meshes/default/secrets?watch" => 403, "Access Denied", "Secret";
     }
     table.check().await;
-    let json_alone = Request::get(format!("{LIST}?watch=false")).header(header::ACCEPT, SSE);
+    let json_alone = server.read(&format!("{LIST}?watch=false")).header(header::ACCEPT, SSE);
     server.send(json_alone.body(Body::empty()).unwrap()).await.is(406);
     assert_eq!(server.get(&format!("{LIST}?watch=false")).await.is(200).json()["total"], 2);
 }
@@ -362,7 +363,7 @@ async fn watcher_slots_are_limited_and_released() {
     Stream::open(&server, "/zones?watch", "", "", &admin).await.until_mark().await;
     drop(all);
     loop {
-        let request = Request::get("/zones?watch").body(Body::empty()).unwrap();
+        let request = server.read("/zones?watch").body(Body::empty()).unwrap();
         if server.router.clone().oneshot(request).await.unwrap().status() == 200 {
             return;
         }

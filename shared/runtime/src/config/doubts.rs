@@ -4,9 +4,6 @@ use std::time::Duration;
 use humantime_serde::re::humantime;
 use serde_json::{Map, Value};
 
-/// Settings whose default gives up a protection. A key without a value is an error for them, and a warning for all others.
-const OPEN_BY_DEFAULT: [&str; 1] = ["login.anonymous_reads"];
-
 /// Parses the time of a flag, and warns if its unit is ambiguous.
 ///
 /// # Errors
@@ -52,22 +49,12 @@ pub(super) fn empty_keys(values: &Map<String, Value>) -> Vec<String> {
         .collect()
 }
 
-/// Reports each of the `empty` keys of `file` that no other source sets. `given` has the settings of all sources except the defaults.
-pub(super) fn of_empty_keys(
-    file: &str,
-    empty: &[String],
-    given: &Map<String, Value>,
-    problems: &mut Vec<String>,
-    warnings: &mut Vec<String>,
-) {
-    for key in empty.iter().filter(|key| find(given, key).is_none()) {
-        match OPEN_BY_DEFAULT.contains(&key.as_str()) {
-            true => problems.push(format!(
-                "`{key}` in file {file} has no value, and its default protects nothing: write true or false"
-            )),
-            false => warnings.push(format!("`{key}` in file {file} has no value, and has no effect")),
-        }
-    }
+/// Returns a warning for each of the `empty` keys of `file` that no other source sets. `given` has the settings of all sources except the defaults.
+pub(super) fn of_empty_keys(file: &str, empty: &[String], given: &Map<String, Value>) -> Vec<String> {
+    let unset = empty.iter().filter(|key| find(given, key).is_none());
+    unset
+        .map(|key| format!("`{key}` in file {file} has no value, and has no effect"))
+        .collect()
 }
 
 /// Returns a warning for each time in `given` that has the unit `M`. A setting is a time if its default is one.

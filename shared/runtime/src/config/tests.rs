@@ -385,11 +385,3 @@ fn empty_file_and_key_without_a_value_cause_a_warning() {
     assert_eq!(warnings("{}", &[]).1, "");
     assert_eq!(warnings("port:\n", &[("URSA_PORT", "7")]).1, "");
 }
-
-#[test]
-fn anonymous_reads_without_a_value_is_refused_unless_a_variable_sets_it() {
-    let file = file("login:\n  anonymous_reads:\n");
-    let load = |env: &[(String, String)]| load_with_env::<BTreeMap<String, BTreeMap<String, bool>>>(Some(file.path()), env.to_vec(), ());
-    assert!(load(&[]).unwrap_err().to_string().contains("`login.anonymous_reads` in file"));
-    assert!(!load(&[("URSA_LOGIN__ANONYMOUS_READS".into(), "false".into())]).unwrap()["login"]["anonymous_reads"]);
-}
