@@ -54,7 +54,7 @@ fn exported(request: &ExportMetricsServiceRequest) -> Option<u64> {
     let of_caller = request.resource_metrics.first()?;
     attribute(&of_caller.resource.as_ref()?.attributes, "service.name").filter(|name| *name == "svc-2")?;
     let metrics = &of_caller.scope_metrics.first()?.metrics;
-    let Some(Data::Histogram(times)) = &metrics.iter().find(|metric| metric.name == "http.client.request.duration")?.data else {
+    let Some(Data::Histogram(times)) = &metrics.iter().find(|metric| metric.name == "ursa.client.request.duration")?.data else {
         return None;
     };
     let point = times

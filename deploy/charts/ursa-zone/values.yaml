@@ -1,6 +1,6 @@
 # values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install.
 
-# The settings that `ursactl check --production` asks for: no anonymous reads. It needs at least two Pods of the control plane and of the ingress.
+# Refuses values that `ursactl check --production` would fail: it needs at least two Pods of the control plane and of the ingress.
 production: false
 
 # The cluster also runs Kuma, and moves to Ursa one namespace at a time: docs/guides/migrate-a-cluster.md.

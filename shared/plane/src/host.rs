@@ -28,7 +28,7 @@ use ursa_state::{ControlPlaneRole, HistoryId, ObservedStateStore, events::EventR
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 
 use crate::{
-    ControlPlane,
+    ControlPlane, RestrictedMetrics,
     admin_token::TokenFile,
     backup, capabilities, cluster,
     config::{self, ClusterSettings, EncryptionConfig, HistoryConfig, ServerTlsConfig, Timing},
@@ -82,6 +82,7 @@ pub struct ControlPlaneProcess {
     pub tasks: TaskGroup,
     pub readiness: Readiness,
     pub registry: SharedMetricsRegistry,
+    pub restricted_metrics: RestrictedMetrics,
     pub stages: PropagationLog,
     pub tls: Arc<ServerTls>,
     pub plane: ControlPlane,
@@ -232,11 +233,12 @@ impl ControlPlaneProcess {
             listeners.register(&mut registry.lock());
             let (starting, serving_guard) = (readiness.guard("store"), readiness.guard("servers"));
             let mut failing = Failing(Some(readiness.clone()));
-            let shown = StatusSource::default();
+            let (shown, restricted_metrics) = (StatusSource::default(), RestrictedMetrics::default());
             let router = diagnostics::router(readiness.clone(), registry.clone(), stages.clone()).merge(shown.router());
-            serve_diagnostics(diagnostics_address, router, &tasks).await?;
+            serve_diagnostics(diagnostics_address, restricted_metrics.add_to(router, registry.clone()), &tasks).await?;
 
             let Opened { tls, store, timing, peers } = open_store(&config, cluster.as_ref(), &phases.back).await?;
+            TokenFile::new(&config.data_dir, &config.login).move_out(&store.view())?;
             store.hold_watches(&tasks);
             tls.keep_fresh(&tasks);
             let (events, kept) = events::keep(&events::Parts {
@@ -293,6 +295,7 @@ impl ControlPlaneProcess {
                 production: checks::production_settings(&config),
                 tokens: checks::watch_tokens(&plane, &registry),
                 registry,
+                restricted_metrics,
                 plane,
                 events,
                 instance_id,
@@ -343,10 +346,10 @@ impl ControlPlaneProcess {
     /// The resources cannot be created, or the token file cannot be written.
     pub fn ensure_defaults<'a>(&'a self, site: &'a ControlPlaneMode) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (plane, site, dir) = (self.plane.clone(), site.clone(), self.data_dir.clone());
+            let (plane, site, file) = (self.plane.clone(), site.clone(), TokenFile::new(&self.data_dir, &self.login));
             let stored = plane.store.view();
             if plane.store.peers().is_none() || stored.history_id() == HistoryId::default() || stored.is_empty() {
-                let made = ensure_defaults(&self.tasks, plane, site, dir, self.phases.process.cancel_token()).await;
+                let made = ensure_defaults(&self.tasks, plane, site, file, self.phases.process.cancel_token()).await;
                 return match self.phases.process.stop_reason() {
                     Some(reason) => made.with_context(|| format!("{reason}")),
                     None => made,
@@ -355,7 +358,7 @@ impl ControlPlaneProcess {
             let tasks = self.tasks.clone();
             self.tasks.spawn("defaults", TaskExitPolicy::Ignore, |cancel| async move {
                 let stopping = cancel.clone();
-                if let Err(error) = ensure_defaults(&tasks, plane, site, dir, cancel).await
+                if let Err(error) = ensure_defaults(&tasks, plane, site, file, cancel).await
                     && !stopping.is_cancelled()
                 {
                     let (task, error) = ("defaults".to_owned(), format!("{error:#}"));
@@ -514,7 +517,7 @@ async fn ensure_defaults(
     tasks: &TaskGroup,
     plane: ControlPlane,
     site: ControlPlaneMode,
-    dir: PathBuf,
+    mut file: TokenFile,
     cancel: CancellationToken,
 ) -> Result<()> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
@@ -538,7 +541,6 @@ async fn ensure_defaults(
         }
         anyhow::ensure!(backoff.wait(&cancel).await, "told to stop before the default resources were there");
     }
-    let mut file = TokenFile::in_folder(&dir);
     file.write(&plane.store.view())?;
     let views = plane.store.subscribe_to(&[Kind::GlobalSecret]);
     tasks.spawn("admin-token", TaskExitPolicy::Ignore, |cancel| file.follow(views, cancel));

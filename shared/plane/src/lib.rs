@@ -25,6 +25,7 @@ mod plane;
 mod questions;
 mod quotas;
 mod requests;
+mod restricted_metrics;
 mod retention;
 mod rollouts;
 mod shutdown;
@@ -39,4 +40,5 @@ const _: () = assert!(
 
 pub use host::{ControlPlaneProcess, ProcessConfig, hostname};
 pub use plane::{ControlPlane, SecondaryResourceStore};
+pub use restricted_metrics::{MetricsReaders, RestrictedMetrics};
 pub use shutdown::exit_code;

@@ -35,7 +35,7 @@ pub fn new_registry_of(zone: Option<&str>) -> SharedMetricsRegistry {
 /// number.
 const MAX_STAGES: usize = 10_000;
 /// Content type of the text that prometheus-client writes.
-const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Debug, Default)]
 struct Waiting {

@@ -215,6 +215,11 @@ async fn serve(
         .spawn("ingress-probes", TaskExitPolicy::Shutdown, |cancel| prober.run(cancel));
     let desk = AdminRequestBroker::default();
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone(), store.clone())?;
+    if let Some(readers) = config.traffic.prometheus_readers(config.diagnostics.address) {
+        let calls = ursa_runtime::diagnostics::new_registry_of(Some(zone.as_str()));
+        traffic.register(&mut calls.lock());
+        host.restricted_metrics.publish(calls, readers);
+    }
     let inspection = Arc::new(
         ProxyInspector::new(
             world_views.clone(),
@@ -321,9 +326,6 @@ fn count_traffic(
         host.write_before_stop(async move { last.save(&*to, true).await });
         host.tasks
             .spawn("traffic-callers", TaskExitPolicy::Shutdown, |cancel| callers.run(store, cancel));
-    }
-    if settings.prometheus {
-        traffic.register(&mut host.registry.lock());
     }
     if let Some(exporter) = OtlpExporter::new(&traffic, &settings.otlp)? {
         host.tasks

@@ -34,7 +34,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- if or (lt (int .Values.controlPlane.replicas) 2) (and .Values.ingress.enabled (lt (int .Values.ingress.replicas) 2)) -}}
 {{- fail "production needs at least 2 for controlPlane.replicas and for ingress.replicas" -}}
 {{- end -}}
-{{- $_ := set $settings "login" (mergeOverwrite (dict "anonymous_reads" false) (default dict $settings.login)) -}}
+{{- end -}}
+{{- if .Values.monitoring.podMonitor.enabled -}}
+{{- $_ := set $settings "traffic" (set (default dict $settings.traffic) "prometheus_token_file" "/metrics/token") -}}
 {{- end -}}
 {{- $_ := set $settings "zone" .Values.controlPlane.zone -}}
 {{- $_ := set $settings "data_dir" "/data" -}}

@@ -106,6 +106,9 @@ spec:
         {{- if (.Values.globalObjects).existingSecret }}
         - { name: global-api, mountPath: /global-api, readOnly: true }
         {{- end }}
+        {{- if .Values.monitoring.podMonitor.enabled }}
+        - { name: metrics, mountPath: /metrics, readOnly: true }
+        {{- end }}
         {{- with .Values.controlPlane.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     # A copy of what the cluster has; it goes with the Pod.
@@ -116,6 +119,9 @@ spec:
     {{- end }}
     {{- with (.Values.globalObjects).existingSecret }}
     - { name: global-api, secret: { secretName: {{ . }} } }
+    {{- end }}
+    {{- if .Values.monitoring.podMonitor.enabled }}
+    - { name: metrics, secret: { secretName: {{ include "name" . }}-metrics, optional: true } }
     {{- end }}
     {{- with .Values.controlPlane.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}

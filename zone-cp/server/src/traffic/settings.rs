@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use axum::http::{HeaderMap, Uri};
 use serde::{Deserialize, Serialize};
+use ursa_plane::MetricsReaders;
 use ursa_runtime::{RedactedValue, config::ConfigProblems, outbound};
 
 /// Minimum value of `max_bytes`. This size holds about a week of history for a few pairs of caller and service.
@@ -23,6 +24,13 @@ pub struct CallStatisticsConfig {
     pub max_bytes: u64,
     /// Whether `/metrics` includes the calls. Each pair of caller and service adds 26 series.
     pub prometheus: bool,
+    /// File with the Bearer token that a scraper must send to get the calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prometheus_token_file: Option<PathBuf>,
+    /// Whether everybody who reaches the diagnostics port gets the calls. Default: only if that port listens on loopback, and there is no
+    /// `prometheus_token_file`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prometheus_without_token: Option<bool>,
     pub otlp: OtlpSettings,
 }
 
@@ -39,8 +47,8 @@ pub struct OtlpSettings {
     pub ca_file: Option<PathBuf>,
     /// HTTP headers to send with each request, such as `authorization`.
     pub headers: BTreeMap<String, RedactedValue<String>>,
-    /// Whether two of the metrics are also sent under their OpenTelemetry names `http.client.*`. Turn it off if applications send metrics
-    /// with these names themselves.
+    /// Whether two of the metrics are also sent under their OpenTelemetry names `http.client.*`. They then mix with the metrics of
+    /// these names that applications send. Default false.
     pub http_names: bool,
 }
 
@@ -50,6 +58,8 @@ impl Default for CallStatisticsConfig {
             enabled: true,
             max_bytes: 128 << 20,
             prometheus: true,
+            prometheus_token_file: None,
+            prometheus_without_token: None,
             otlp: OtlpSettings::default(),
         }
     }
@@ -62,12 +72,22 @@ impl Default for OtlpSettings {
             interval: Duration::from_secs(60),
             ca_file: None,
             headers: BTreeMap::new(),
-            http_names: true,
+            http_names: false,
         }
     }
 }
 
 impl CallStatisticsConfig {
+    /// Returns who gets the calls from `/metrics` at the address `diagnostics`, or `None` if nobody does.
+    pub(crate) fn prometheus_readers(&self, diagnostics: std::net::SocketAddr) -> Option<MetricsReaders> {
+        let is_local = diagnostics.ip().is_loopback() && self.prometheus_token_file.is_none();
+        let readers = match self.prometheus_without_token.unwrap_or(is_local) {
+            true => Some(MetricsReaders::Everybody),
+            false => self.prometheus_token_file.clone().map(MetricsReaders::WithToken),
+        };
+        readers.filter(|_| self.prometheus)
+    }
+
     pub fn validate(&self, problems: &mut ConfigProblems) {
         problems.check(self.max_bytes == 0 || self.max_bytes >= MIN_BYTES, || {
             format!("traffic.max_bytes must be {MIN_BYTES} or more, or 0 to keep no history on disk")
@@ -136,6 +156,31 @@ mod tests {
         ] {
             let told = url(wrong).unwrap_err();
             assert!(told.starts_with("traffic.otlp.endpoint must") && !told.contains("secret"), "{told}");
+        }
+    }
+
+    #[test]
+    fn call_metrics_need_a_token_unless_the_port_is_local_or_opened() {
+        let readers = |settings: serde_json::Value, address: &str| {
+            let settings: CallStatisticsConfig = serde_json::from_value(settings).unwrap();
+            match settings.prometheus_readers(address.parse().unwrap()) {
+                None => "nobody",
+                Some(MetricsReaders::Everybody) => "everybody",
+                Some(MetricsReaders::WithToken(_)) => "token",
+            }
+        };
+        for (settings, expected) in [
+            (serde_json::json!({}), ["nobody", "nobody", "everybody"]),
+            (serde_json::json!({"prometheus_token_file": "t"}), ["token"; 3]),
+            (serde_json::json!({"prometheus_without_token": true}), ["everybody"; 3]),
+            (serde_json::json!({"prometheus_without_token": false}), ["nobody"; 3]),
+            (
+                serde_json::json!({"prometheus": false, "prometheus_token_file": "t"}),
+                ["nobody"; 3],
+            ),
+        ] {
+            let found = ["0.0.0.0:5680", "[::]:5680", "127.0.0.1:5680"].map(|address| readers(settings.clone(), address));
+            assert_eq!(found, expected, "{settings}");
         }
     }
 }
