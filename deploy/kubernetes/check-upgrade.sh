@@ -154,7 +154,7 @@ change_zone west rollback ursa 2
 judge "while the hidden zone went back"
 change_zone east rollback ursa 1
 judge "while the relay went back"
-change_global "$FIRST_CHARTS" old
+change_global "$FIRST_CHARTS" old --set encryption.existingSecret=ursa-global-key
 judge "while the global control plane went back"
 once "the mesh runs the last release" has "$steps" ctl upgrade check
 

@@ -72,6 +72,8 @@ check "an administrator's token and the CA are in a Secret, and the API answers 
 check "three nodes have a vote" voters 3
 check "a resource is written" api -X PUT -H 'content-type: application/json' "$url/meshes/kept" -d '{"type":"Mesh","name":"kept"}'
 for key in address ca.crt token; do check "the Secret of zone east has its $key" secret ursa-join-east "$key"; done
+check "the nodes have made a key-encryption key" secret ursa-global-key key
+check "the first backup is made" k wait --for condition=Complete job -l app.kubernetes.io/name=ursa-global-backup --timeout 5s
 check "another namespace takes the Secret of a zone" joins
 
 disturb_under_writes() {
@@ -118,6 +120,7 @@ disturb_under_writes() {
 }
 [ "${SHORT:-}" ] || disturb_under_writes
 
+key=$(secret ursa-global-key key)
 # Wait until the old Pods are gone, so that none of them can answer.
 k delete pod -l app.kubernetes.io/instance=ursa --timeout "${PATIENCE}s" >/dev/null
 check "all Pods are deleted at once, and the resource is there" kept
@@ -126,6 +129,7 @@ check "nothing runs after uninstalling" lacks . k get pods -o name
 helm_ install >"$out/helm.log"
 check "an installation in the same place goes on" access
 check "  with the resource" kept
+check "  and the same key" test "$(secret ursa-global-key key)" = "$key"
 
 not_at_rest "the global control plane runs without zones and proxies"
 result

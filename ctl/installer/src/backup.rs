@@ -105,7 +105,7 @@ pub(crate) fn schedule(record: &mut Record, plane: Plane, schedule: Schedule) ->
         "A backup is made every {hours} hours, and {} keeps the last {keep}. Copy them off this machine.",
         dir.display()
     );
-    record.backups = Some(schedule);
+    (record.backups, record.declines_backups) = (Some(schedule), false);
     record.write()?;
     Journal::default().start(BACKUP_TIMER, &[])
 }
@@ -125,7 +125,7 @@ pub(crate) fn backup(arguments: &VmBackupArgs) -> Result<()> {
     }
     if arguments.off {
         system::run("systemctl", &["disable", "--now", "--quiet", BACKUP_TIMER])?;
-        record.backups = None;
+        (record.backups, record.declines_backups) = (None, true);
         println!("No more backups are made.");
         return record.write();
     }

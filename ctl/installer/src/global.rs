@@ -12,7 +12,7 @@ use crate::setup::{VmInstallArgs, check_machine, own_address, show};
 use crate::stop::{InstallError, MachineStateAfterError, Result};
 use crate::token::{NodeCredentials, Token};
 use crate::units::{DIAGNOSTICS, TIMER, ready};
-use crate::{HealthCheckFn, production, system};
+use crate::{HealthCheckFn, protection, system};
 
 const UNIT: &str = "ursa-global-cp.service";
 const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
@@ -83,7 +83,7 @@ fn names(record: &Record, address: IpAddr) -> Vec<String> {
 
 fn file(record: &Record, names: &[String], node: u64, members: &std::collections::BTreeMap<u64, String>) -> File {
     let mut file = configuration::global_cp(names);
-    file.text += &production::settings(record);
+    file.text += &protection::settings(record, Plane::Global);
     if node > 0 {
         file.text += &configuration::cluster(Plane::Global, node, members);
     }
@@ -108,7 +108,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
         }
     }
     login(&record)?;
-    production::finish(&mut record, Plane::Global)?;
+    protection::finish(&mut record, Plane::Global);
     if journal.is_empty() {
         println!("This machine is a global control plane already: nothing was changed.");
     } else if arguments.zone.is_some() {
@@ -121,7 +121,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
 }
 
 fn start(journal: &mut Journal, arguments: &VmInstallArgs, file: &File, record: &Record) -> Result<()> {
-    production::prepare(record, Plane::Global)?;
+    protection::prepare(record, Plane::Global)?;
     journal.write_unless_edited(file, arguments.force)?;
     journal.start(UNIT, &[&file.path])?;
     ready(UNIT, DIAGNOSTICS)?;

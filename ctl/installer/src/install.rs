@@ -21,7 +21,7 @@ use crate::take_over::take_over;
 use crate::token::{Kind, Token, VARIABLE};
 use crate::units::{CONTROL_PLANE, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines};
 use crate::workload::{AddWorkloadArgs, Credentials, add, choose, join, plan};
-use crate::{HealthCheckFn, global, node, production};
+use crate::{HealthCheckFn, global, node, protection};
 
 /// The mesh of the ingress that this command installs. A zone needs one more ingress for each further mesh.
 const MESH: &str = "default";
@@ -270,7 +270,7 @@ fn finish(arguments: &VmInstallArgs, problems: HealthCheckFn, mut record: Record
         }
     }
     login(&record)?;
-    production::finish(&mut record, Plane::Zone)?;
+    protection::finish(&mut record, Plane::Zone);
     let (zone, api) = (&record.zone, record.ports(Plane::Zone).api);
     if journal.is_empty() {
         println!("This machine is the zone {zone} already: nothing was changed.");
@@ -312,7 +312,7 @@ fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admi
 
 fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) -> File {
     let mut file = configuration::zone_cp(name, global, &[address.to_string()], record.ports(Plane::Zone));
-    file.text += &production::settings(record);
+    file.text += &protection::settings(record, Plane::Zone);
     if record.node_in(Plane::Zone) > 0 {
         file.text += &configuration::cluster(Plane::Zone, record.node, &record.members);
     }
@@ -330,7 +330,7 @@ fn ingress_file(record: &Record, arguments: &VmInstallArgs, address: IpAddr) -> 
 
 fn start(journal: &mut Journal, arguments: &VmInstallArgs, record: &Record, address: IpAddr) -> Result<()> {
     let file = zone_file(record, &record.zone, &record.global, address);
-    production::prepare(record, Plane::Zone)?;
+    protection::prepare(record, Plane::Zone)?;
     journal.write_unless_edited(&file, arguments.force)?;
     journal.start(CONTROL_PLANE, &[&file.path])?;
     ready(CONTROL_PLANE, record.ports(Plane::Zone).diagnostics)?;

@@ -21,7 +21,7 @@ mod login;
 mod node;
 mod packages;
 mod plane;
-mod production;
+mod protection;
 mod record;
 mod renew;
 mod setup;
@@ -56,7 +56,7 @@ pub enum VmCommand {
     Invite(invite::InviteArgs),
     /// Create a token with which another machine joins this control plane as a node, for high availability
     InviteNode(node::InviteNodeArgs),
-    /// Renew tokens before they expire, and discover new control plane nodes; a timer runs this daily
+    /// Renew tokens before they expire, discover new control plane nodes, and set up the key file and the backups if they are missing; a timer runs this daily
     Renew(renew::RenewArgs),
     /// Back up the control plane of this machine, now and on a schedule
     Backup(backup::VmBackupArgs),

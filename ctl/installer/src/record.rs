@@ -123,11 +123,14 @@ pub(crate) struct Record {
     /// The known addresses of the nodes, by node id.
     pub members: BTreeMap<u64, String>,
     pub workloads: Vec<Workload>,
-    /// Whether the control plane has the settings of `--production`.
+    /// Whether the machine was installed with `--production`, so that no zone may share it with a global control plane.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_production: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<Schedule>,
+    /// Whether `ursactl vm backup --off` has ended the backups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub declines_backups: bool,
 }
 
 impl Record {

@@ -18,7 +18,7 @@ use crate::record::Record;
 use crate::stop::{InstallError, Result};
 use crate::token::claims;
 use crate::units::INGRESS;
-use crate::{discovery, system};
+use crate::{discovery, protection, system};
 
 #[derive(Args, Clone, Debug)]
 pub struct RenewArgs {
@@ -56,6 +56,9 @@ pub(crate) fn renew(arguments: &RenewArgs) -> Result<()> {
             Ok(()) => println!("{} has a new token.", credential.path),
             Err(why) => failures.push(format!("{}: {why}", credential.path)),
         }
+    }
+    for plane in record.planes() {
+        protection::finish(&mut record, plane);
     }
     match failures.is_empty() {
         true => Ok(()),

@@ -34,8 +34,7 @@ pub struct VmInstallArgs {
     /// ZONE
     #[arg(long, value_name = "ZONE", value_parser = relay, conflicts_with_all = ["global", "advertised_address"])]
     pub relay: Option<String>,
-    /// Give the control plane the settings that `ursactl check --production` asks for: no anonymous reads, an encryption key outside the
-    /// data folder, and daily backups
+    /// Refuse to put a zone and the global control plane on one machine
     #[arg(long)]
     pub production: bool,
     /// Do not let the proxies of this machine store their configuration and keys on its disk. They then need their zone control plane

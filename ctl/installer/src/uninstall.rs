@@ -85,6 +85,9 @@ pub(crate) fn uninstall(arguments: &VmUninstallArgs) -> Result<()> {
             }
         }
         println!("Ursa is removed, with all its data.");
+        if let Some(backups) = &record.backups {
+            println!("Its backups stay in {}.", backups.dir.display());
+        }
     }
     let has_other_nodes = record.members.len() > 1;
     let leaves_zone_behind = if record.is_global { has_other_nodes } else { !has_other_nodes };

@@ -19,7 +19,7 @@ use crate::workload::redirect_to;
 use crate::{node, staged};
 
 /// Folder with the previous package, and the control plane's data from before the upgrade.
-const PREVIOUS: &str = "/var/lib/ursa/previous";
+pub(crate) const PREVIOUS: &str = "/var/lib/ursa/previous";
 /// Folder with the old package and data during an upgrade. If it exists afterwards, the upgrade was interrupted.
 pub(crate) const UNFINISHED: &str = "/var/lib/ursa/upgrade";
 /// Where a bundle is unpacked.
@@ -147,7 +147,7 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
     })
 }
 
-fn kept_data(folder: &str, plane: Plane) -> PathBuf {
+pub(crate) fn kept_data(folder: &str, plane: Plane) -> PathBuf {
     let name = Path::new(plane.data()).file_name().unwrap_or_default();
     Path::new(folder).join(name)
 }

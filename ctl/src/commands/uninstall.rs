@@ -168,10 +168,12 @@ impl Removal {
         let uninstall = |one: &Release| format!("# helm --kube-context {context} -n {} uninstall {}\n", one.namespace, one.name);
         let steps = self.labelled.iter().map(unlabel).chain([self.restarts.comments(&self.cluster)]);
         steps.chain(self.releases().map(uninstall)).collect::<String>()
-            + &format!("# Then Ursa's CRDs, Secrets and volumes in {context} are deleted, and its namespace if `install` has made it.\n")
+            + &format!(
+                "# Then Ursa's CRDs, Secrets and volumes in {context} are deleted, except the backups. A namespace that `install` has made goes too, unless it has backups.\n"
+            )
     }
 
-    /// Removes the releases, and what Helm leaves. A namespace that `install` has not created stays.
+    /// Removes the releases, and what Helm leaves. The backups stay, and so does a namespace that has some, or that `install` has not created.
     fn remove(&self, timeout: Duration) -> Result<()> {
         let (cluster, context) = (&self.cluster, &self.cluster.context);
         trial::remove(cluster)?;
@@ -193,16 +195,31 @@ impl Removal {
             let own = crds.lines().filter_map(|line| line.split_once(' '));
             let own = own.filter(|(crd, owner)| (crd.ends_with(".kuma.io") || crd.ends_with(".move.ursa.io")) && owner.trim() == namespace);
             let mut objects = Vec::from_iter(own.map(|(crd, _)| format!("crd/{crd}")));
-            if cluster
+            let all: Vec<AnyObject> = cluster.all_of(namespace, "secrets,configmaps,persistentvolumeclaims,leases", "")?;
+            let has_backups = all.iter().any(is_for_backups);
+            let is_own = cluster
                 .find::<Namespace>("", namespace)?
-                .is_some_and(|one| one.label(MANAGED_BY) == "ursactl")
-            {
+                .is_some_and(|one| one.label(MANAGED_BY) == "ursactl");
+            if has_backups {
+                let kept = all
+                    .iter()
+                    .filter(|one| is_for_backups(one))
+                    .map(|one| format!("{}/{}", one.kind, one.name()));
+                let objects = if is_own {
+                    format!("namespace {namespace}")
+                } else {
+                    Vec::from_iter(kept).join(" ")
+                };
+                note(&format!(
+                    "The backups and their key stay. To delete them: kubectl --context {context} -n {namespace} delete {objects}"
+                ));
+            }
+            if is_own && !has_backups {
                 objects.push(format!("namespace/{namespace}"));
             } else {
-                let all: Vec<AnyObject> = cluster.all_of(namespace, "secrets,configmaps,persistentvolumeclaims,leases", "")?;
                 objects.extend(
                     all.iter()
-                        .filter(|one| is_data(one))
+                        .filter(|one| is_data(one) && !is_for_backups(one))
                         .map(|one| format!("{}/{}", one.kind, one.name())),
                 );
             }
@@ -237,6 +254,18 @@ fn require_moved_back(cluster: &Cluster) -> Result<()> {
             listed(moved)
         ),
     )
+}
+
+/// Whether an object is the volume of the global control plane's backups, or the Secret with their key.
+fn is_for_backups(object: &AnyObject) -> bool {
+    match object.label("app.kubernetes.io/name") {
+        "ursa-global-backup" => object.kind == "PersistentVolumeClaim",
+        name => {
+            name == helm::GLOBAL
+                && object.kind == "Secret"
+                && object.name() == format!("{}-global-backup", object.label("app.kubernetes.io/instance"))
+        }
+    }
 }
 
 /// Whether a control plane or `install` has made an object of Ursa's namespace.
@@ -361,7 +390,7 @@ impl UninstallArgs {
         }
         let clusters = self.clusters.join(", ");
         let question = match by_hand.is_empty() {
-            true => format!("Delete Ursa with its namespace, policies, keys, volumes and backups from {clusters}?"),
+            true => format!("Delete Ursa with its policies, keys and volumes from {clusters}? Its backups stay."),
             false => format!("Take the sidecars out of {clusters}?"),
         };
         require(self.yes || confirm(&question, "--yes")?, "nothing was changed")?;
@@ -449,5 +478,22 @@ impl UninstallArgs {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uninstall_keeps_only_the_backups_and_their_key() {
+        let is_kept = |kind: &str, name: &str, of: &str| {
+            let labels = json!({"app.kubernetes.io/name": of, "app.kubernetes.io/instance": "ursa"});
+            is_for_backups(&serde_json::from_value(json!({"kind": kind, "metadata": {"name": name, "labels": labels}})).unwrap())
+        };
+        assert!(is_kept("PersistentVolumeClaim", "ursa-global-backup", "ursa-global-backup"));
+        assert!(is_kept("Secret", "ursa-global-backup", helm::GLOBAL));
+        assert!(!is_kept("PersistentVolumeClaim", "data-ursa-global-0", helm::GLOBAL));
+        assert!(!is_kept("Secret", "ursa-global-key", helm::GLOBAL));
     }
 }

@@ -1,6 +1,6 @@
 # values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install, docs/operate/backup.md how to use `backup`.
 
-# The settings that `ursactl check --production` asks for: no anonymous reads, and daily backups. It needs backup.recipients and encryption.existingSecret.
+# Requires three replicas, and keys of which you have a copy: backup.recipients and encryption.existingSecret.
 production: false
 
 # 1, 3 or 5. Three survive the loss of one node, five of two.
@@ -37,12 +37,13 @@ tls:
   existingSecret: ""            # a certificate of your own: tls.crt, tls.key, ca.crt; it must also hold for RELEASE-global.NAMESPACE.svc
 
 encryption:
-  existingSecret: ""            # the key-encryption key, in `key`; otherwise it lies beside the data
+  existingSecret: ""            # the key-encryption key, in `key`; otherwise the nodes make one, in the Secret RELEASE-global-key
 
 # Backups by a CronJob, and a first one at once: docs/operate/backup.md.
 backup:
-  schedule: ""                  # as of cron, in UTC: "17 3 * * *"; without it there are none
-  recipients: []                # who can open them: what `global-cp backup keys` prints
+  enabled: true
+  schedule: ""                  # as of cron, in UTC; by default "17 3 * * *"
+  recipients: []                # who can open them: what `global-cp backup keys` prints; by default the key in the Secret RELEASE-global-backup
   keep: 14                      # the newest; older ones are removed
   storage: { size: 10Gi, class: "", existingClaim: "" }
 

@@ -44,16 +44,22 @@ check_at_rest on "$global" sh -c 'curl -sS -m 20 -k -H "authorization: Bearer $(
 
 # --- docs/operate/production-checklist.md -------------------------------------------------------------------------------
 
-check "the global control plane gets the settings for production" "A backup is made every 24 hours.*ursa-backup-key.*exit 0" on "$global" ursactl vm install --global --production --force
-check "so does a zone" "A backup is made every 24 hours.*exit 0" on "$zone" ursactl vm install --production --force
-check "they refuse anonymous reads" "^40[13]" on "$zone" curl -sk -o /dev/null -w '%{http_code}' https://127.0.0.1:5682/meshes
+check "the global control plane has a backup" "ursa-.*age.*exit 0" on "$global" ls /var/backups/ursa
+check "a copy of a data folder has neither its key nor the administrator's token" "^exit 0" on "$zone" sh -ec 'cd /var/lib/ursa/zone-cp
+  test -s keys.json; test ! -e encryption.key; test -L admin-user-token; test -s admin-user-token'
+on "$west" sh -ec 'install -o ursa-cp -m 600 /etc/ursa/credentials/encryption.key /var/lib/ursa/zone-cp/; rm /etc/ursa/credentials/encryption.key
+  sed -i /^encryption:/d /etc/ursa/zone-cp.yaml'
+check "the daily run moves a key that is in the data folder" "key has moved.*exit 0" on "$west" sh -ec 'ursactl vm renew
+  test ! -e /var/lib/ursa/zone-cp/encryption.key; systemctl restart ursa-zone-cp'
+check "and the zone starts with it" "the zone west is connected.*exit 0" comes on "$west" ursactl vm doctor
+check "anonymous reads are refused" "^401" on "$zone" curl -sk -o /dev/null -w '%{http_code}' https://127.0.0.1:5682/meshes
 check "the timer makes a backup when one is due, and the key opens it" "Mesh.*exit 0" on "$zone" sh -ec 'systemctl is-active ursa-backup.timer
   rm /var/backups/ursa/*; systemctl start ursa-backup; /usr/lib/ursa/bin/zone-cp backup inspect /var/backups/ursa/* --identity /root/ursa-backup-key'
 page=docs/operate/backup.md
 restore=$(sed -n '/^sudo systemctl stop ursa-zone-cp/,/^sudo systemctl start/p' "$HERE/../../../$page")
 check "the manual's commands restore the zone from it" "the zone east is connected.*exit 0" eval 'on "$zone" bash -ec "cd; cp /var/backups/ursa/* ursa-2026-11-21.age
   cp ursa-backup-key backup-key; $restore; ursactl vm install" && comes on "$zone" ursactl vm doctor'
-check "the checklist still asks for more nodes, and for the other zone's settings" "west.*exit 1" on "$global" ursactl check --production
+check "the checklist still asks for more nodes" "west.*exit 1" on "$global" ursactl check --production
 
 # --- The global control plane -------------------------------------------------------------------------------------------
 

@@ -17,6 +17,13 @@ use super::identity::PodIdentity;
 /// Timeout for a response from the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Argo CD can take an object with the label `app.kubernetes.io/instance` for one of its Application, and would prune it, keys and all.
+/// Source: <https://argo-cd.readthedocs.io/en/release-2.9/user-guide/sync-options/>.
+const NOT_PRUNED: [(&str, &str); 2] = [
+    ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+    ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
+];
+
 /// The values of a Secret, as text.
 pub(super) type Texts = BTreeMap<String, String>;
 
@@ -64,6 +71,7 @@ impl Kubernetes {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
                 labels: Some(self.labels()),
+                annotations: Some(NOT_PRUNED.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
                 ..ObjectMeta::default()
             },
             ..Secret::default()

@@ -54,6 +54,16 @@ impl PodIdentity {
         format!("{}-admin-token", self.name)
     }
 
+    /// Name of the Secret with the key-encryption key that the installation has made.
+    pub(super) fn key_secret(&self) -> String {
+        format!("{}-global-key", self.name)
+    }
+
+    /// Name of the Secret with the key of the backups.
+    pub(super) fn backup_secret(&self) -> String {
+        format!("{}-global-backup", self.name)
+    }
+
     /// Name of the Secret with the address, CA and token that a zone needs to join.
     pub(super) fn join_secret(&self, zone: &str) -> String {
         format!("{}-join-{zone}", self.name)
@@ -184,6 +194,8 @@ mod tests {
             format!("resourceNames: [{}, {}] }}", place.set(), place.zone_sync_service()),
             format!("({}\" .Release.Name)", place.group_secret()),
             format!("({}\" .Release.Name)", place.admin_secret()),
+            format!("({}\" .Release.Name)", place.key_secret()),
+            format!("({}\" .Release.Name)", place.backup_secret()),
             format!("({}\" $.Release.Name .)", place.join_secret("%s")),
             format!("mountPath: {RUN_DIR} }}"),
             format!("args: [run, --config, {}]", place.config().display()),

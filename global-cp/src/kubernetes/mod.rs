@@ -12,6 +12,7 @@ mod certificate;
 mod group;
 mod identity;
 mod keep;
+mod keys;
 mod leave;
 mod plan;
 mod prepare;
@@ -49,6 +50,9 @@ pub struct KubePrepareArgs {
     /// Another name or address for the certificate. May be given several times.
     #[arg(long = "also-named", value_name = "HOST")]
     also_named: Vec<String>,
+    /// Keep the key-encryption key and the key of the backups in Secrets. The value says where a key of the user would be.
+    #[arg(long, value_name = "SOURCE", env = "KEY_SOURCE")]
+    key_source: Option<keys::KeySource>,
 }
 
 /// Flags of `kubernetes keep`.

@@ -22,6 +22,7 @@ use super::{
     group::Group,
     identity::PodIdentity,
     keep::TOKEN,
+    keys,
     plan::{self, Member, Start, StoredNode},
     status::Status,
 };
@@ -90,8 +91,12 @@ async fn prepare(args: &KubePrepareArgs) -> Result<()> {
     if let Some(token) = &node.token {
         write_atomic(&place.file(JOIN_TOKEN), token.as_bytes(), PRIVATE)?;
     }
-    let text = configuration(place, &node, settings).to_string();
-    write_atomic(&place.config(), text.as_bytes(), PRIVATE)?;
+    let mut settings = configuration(place, &node, settings);
+    if let Some(source) = args.key_source {
+        keys::provide(&kubernetes, place, (source, &checked.encryption), &mut settings).await?;
+        keys::ensure_backup_key(&kubernetes, place).await?;
+    }
+    write_atomic(&place.config(), settings.to_string().as_bytes(), PRIVATE)?;
     info!(node = node.id, joins = node.token.is_some(), "the node can start");
     Ok(())
 }
@@ -223,6 +228,7 @@ fn configuration(place: &PodIdentity, node: &Node, mut settings: Value) -> Value
     let members = node.members.iter().map(|(id, address)| json!({"id": id, "address": address}));
     settings["data_dir"] = json!(place.data_dir());
     settings["node"] = json!({"id": node.id});
+    settings["login"]["admin_token_file"] = json!(place.file("admin-user-token"));
     if !settings["cluster"].is_object() {
         settings["cluster"] = json!({});
     }
@@ -296,6 +302,7 @@ mod tests {
                 .unwrap()
                 .validate()
                 .unwrap();
+            assert_eq!(config.login.admin_token_file, Some(dir.path().join("admin-user-token")));
             let cluster = config.cluster.unwrap();
             assert_eq!((config.node.id, cluster.members.len(), cluster.ready_with_vote_only), (4, 2, true));
             assert_eq!(cluster.join_token_file.is_some(), token.is_some());

@@ -21,6 +21,7 @@ async fn charts_make_monitors_alerts_and_dashboards() {
     let alerts = std::fs::read_to_string(deploy("monitoring/alerts.yaml")).unwrap();
     assert!(alerts.contains("alert: Ursa"));
     assert_eq!(all.matches("\nkind: PodMonitor").count(), 3);
+    assert!(all.contains("prometheus_token_file: /metrics/token") && all.contains("credentials: { name: ursa-zone-cp-metrics"));
     assert_eq!(all.matches("alert: Ursa").count(), alerts.matches("alert: Ursa").count());
     assert_eq!(all.matches(r#"grafana_dashboard: "1""#).count(), 4);
 }
@@ -72,16 +73,21 @@ async fn charts_name_the_namespace_of_each_object() {
 
 #[tokio::test]
 #[ignore = "needs helm: make test-kubernetes"]
-async fn production_turns_anonymous_reads_off_and_needs_keys() {
-    let keys = &*format!("backup.recipients={{age1{}}},encryption.existingSecret=key", "q".repeat(58));
-    for (chart, values) in [("charts/ursa-zone", "controlPlane.zone=east"), ("charts/ursa-global", keys)] {
-        for is_on in [false, true] {
-            let objects = template(chart, &format!("--set production={is_on},{values}")).await;
-            let is_closed = objects.replace(['"', '\\', ' '], "").contains("anonymous_reads:false");
-            assert_eq!(is_closed, is_on, "{chart}");
-            assert_eq!(objects.contains("kind: CronJob"), is_on && values == keys, "{chart}");
-        }
-    }
+async fn global_makes_backups_and_renders_no_key_and_production_needs_keys() {
+    let objects = template("charts/ursa-global", "").await;
+    assert!(objects.contains("kind: CronJob") && objects.contains("--recipient-file="));
+    assert!(
+        !objects.contains("kind: Secret"),
+        "Argo CD would replace a rendered key at each sync"
+    );
+    assert!(
+        !template("charts/ursa-global", "--set backup.enabled=false")
+            .await
+            .contains("kind: CronJob")
+    );
+    let keys = format!("backup.recipients={{age1{}}},encryption.existingSecret=key", "q".repeat(58));
+    let objects = template("charts/ursa-global", &format!("--set production=true,{keys}")).await;
+    assert!(objects.contains("--recipient=age1") && !objects.contains("--recipient-file="));
     let without_keys = TestCommand::new("helm template ursa --set production=true").arg(deploy("charts/ursa-global"));
     without_keys.refused("backup.recipients").await;
 }

@@ -13,7 +13,6 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- if not (and .Values.backup.recipients .Values.encryption.existingSecret (ge (int .Values.replicas) 3)) -}}
 {{- fail "production needs at least three replicas, and two keys that you keep: backup.recipients={age1...} from `global-cp backup keys --out backup-key`, and encryption.existingSecret=ursa-key from `kubectl create secret generic ursa-key --from-literal=key=$(openssl rand -base64 32)`" -}}
 {{- end -}}
-{{- $_ := set $settings "login" (mergeOverwrite (dict "anonymous_reads" false) (default dict $settings.login)) -}}
 {{- end -}}
 {{- if .Values.tls.existingSecret -}}
 {{- $_ := set $settings "tls" (dict "cert_file" "/etc/ursa/tls/tls.crt" "key_file" "/etc/ursa/tls/tls.key" "ca_file" "/etc/ursa/tls/ca.crt") -}}
@@ -34,6 +33,8 @@ terminationMessagePolicy: FallbackToLogsOnError
 env:
   - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
   - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+  {{- /* `prepare` does not see the variables of the node's container. */}}
+  - { name: KEY_SOURCE, value: {{ list .Values.extraEnv .Values.podTemplate | toJson | contains "URSA_ENCRYPTION__KEY" | ternary "environment" "settings" }} }
 resources: { requests: { cpu: 10m, memory: 32Mi }, limits: { memory: 256Mi } }
 {{- end -}}
 

@@ -1,11 +1,8 @@
 {{- /* Backups on a schedule. Their labels are not those of the control plane: its Services must not select their Pods, and whoever removes its volumes by
      label must not remove its backups. */ -}}
 {{- with .Values.backup }}
-{{- if or .schedule (and $.Values.production .recipients) }}
+{{- if ne (toString .enabled) "false" }}
 {{- $name := printf "%s-backup" (include "set" $) }}
-{{- if not .recipients }}
-{{- fail "backup.schedule is set and backup.recipients is empty: a backup holds every Secret of the mesh, so it is always encrypted. Make a key with `global-cp backup keys --out backup-key`, keep that file, and set backup.recipients={age1...} to what the command prints" }}
-{{- end }}
 {{- $selector := dict "app.kubernetes.io/name" "ursa-global-backup" "app.kubernetes.io/instance" $.Release.Name }}
 {{- $labels := merge (dict) $selector (include "labels" $ | fromYaml) }}
 {{- $job := dict "root" $ "selector" $selector "claim" (.storage.existingClaim | default $name) }}
@@ -99,13 +96,22 @@ spec:
         {{- end }}
         {{- range $.Values.backup.recipients }}
         - --recipient={{ . }}
+        {{- else }}
+        - --recipient-file=/run/backup/recipient
         {{- end }}
       resources: { requests: { cpu: 10m, memory: 32Mi }, limits: { memory: 256Mi } }
       securityContext: {{ include "confined" $ }}
       volumeMounts:
         - { name: backup, mountPath: /backup }
         - { name: admin, mountPath: /run/ursa, readOnly: true }
+        {{- if not $.Values.backup.recipients }}
+        - { name: recipient, mountPath: /run/backup, readOnly: true }
+        {{- end }}
   volumes:
     - { name: backup, persistentVolumeClaim: { claimName: {{ .claim }} } }
     - { name: admin, secret: { secretName: {{ $.Release.Name }}-admin-token, defaultMode: 0440, items: [{ key: ca.crt, path: ca.crt }, { key: token, path: token }] } }
+    {{- if not $.Values.backup.recipients }}
+    {{- /* The nodes make this Secret: global-cp/src/kubernetes/keys.rs. The Pod does not get its private key. */}}
+    - { name: recipient, secret: { secretName: {{ include "set" $ }}-backup, items: [{ key: recipient, path: recipient }] } }
+    {{- end }}
 {{- end }}

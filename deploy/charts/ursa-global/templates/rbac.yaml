@@ -1,5 +1,6 @@
 {{- /* For the helpers `prepare` and `keep`: the Secrets that they make, and what they ask. */ -}}
 {{- $secrets := list (printf "%s-cluster" .Release.Name) (printf "%s-admin-token" .Release.Name) -}}
+{{- $keys := list (printf "%s-global-key" .Release.Name) (printf "%s-global-backup" .Release.Name) -}}
 {{- range .Values.zones }}{{ $secrets = append $secrets (printf "%s-join-%s" $.Release.Name .) }}{{ end -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -21,6 +22,7 @@ metadata:
 rules:
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
   - { apiGroups: [""], resources: [secrets], verbs: [get, update], resourceNames: {{ toJson $secrets }} }
+  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson $keys }} }
   - { apiGroups: [""], resources: [services], verbs: [get], resourceNames: [{{ include "set" . }}, {{ include "set" . }}-kds] }
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ include "set" . }}] }
 ---

@@ -46,7 +46,7 @@ pub fn of_plane(state: &SelfCheckInput, now: Timestamp) -> Vec<CheckFinding> {
         !state.settings.anonymous_reads,
         "Reading the API needs a token",
         "Everybody who reaches the API can read policies, events and traffic",
-        "Set `login.anonymous_reads: false`. The charts' value `production` and `ursactl vm install --production` do that",
+        "Remove the setting `login.anonymous_reads: true`",
     )];
     found.extend(state.settings.accepts_any_zone.then(|| {
         let message = "Everybody who reaches the port for zones can act as any zone";
@@ -77,7 +77,7 @@ pub fn of_plane(state: &SelfCheckInput, now: Timestamp) -> Vec<CheckFinding> {
             state.settings.has_own_key,
             "The key-encryption key is outside the data folder",
             "A copy of the data folder discloses all Secrets, because the folder has its own key or is not encrypted",
-            "Set `encryption.key_file`, or the chart's value `encryption.existingSecret`",
+            "Set `encryption.key_file`. On a machine of the installer, run `ursactl vm renew`, and restart the control plane",
         ),
         point(
             age.is_some_and(|age| age <= BACKUP_AGE),
@@ -85,7 +85,7 @@ pub fn of_plane(state: &SelfCheckInput, now: Timestamp) -> Vec<CheckFinding> {
             &age.map_or("No backup is known".to_owned(), |age| {
                 format!("The last backup is {} hours old", age / HOUR)
             }),
-            "Schedule backups with `ursactl vm backup`, or the chart's value `backup.schedule`",
+            "Schedule backups with `ursactl vm backup`, or the chart's value `backup.enabled`",
         ),
     ]);
     found.extend((last_backup.is_some() && last_backup < state.settings.last_revocation).then(|| {

@@ -75,7 +75,7 @@ impl KeyEncryptionKey {
     ///
     /// # Errors
     /// The operating system provides no random numbers.
-    pub(super) fn make() -> io::Result<(Self, Zeroizing<String>)> {
+    pub fn make() -> io::Result<(Self, Zeroizing<String>)> {
         let key = random::<KEY>()?;
         Ok((Self::new(&key), Zeroizing::new(BASE64.encode(&key[..]) + "\n")))
     }

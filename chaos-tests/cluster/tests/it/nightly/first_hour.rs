@@ -206,6 +206,13 @@ async fn four_command_quickstart_builds_a_mesh_without_failed_calls() {
     assert!(!run("ursactl zones; ursactl token list zone").await.contains("west"));
     run(uninstall).await;
     assert_no_call_failed().await;
+    run("kubectl --context east -n ursa-system get pvc/ursa-global-backup secret/ursa-global-backup").await;
+    assert!(
+        !run("kubectl --context east -n ursa-system get pvc,pods -o name")
+            .await
+            .contains("ursa-global-0")
+    );
+    run("kubectl --context east delete namespace ursa-system").await;
     let kinds = "namespaces,crds,clusterroles,mutatingwebhookconfigurations,daemonsets,pvc,pods";
     let columns = "custom-columns=:.metadata.name,:.spec.initContainers[*].name";
     let left = shell(&format!(
