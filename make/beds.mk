@@ -103,7 +103,7 @@ else
 	@deploy/monitoring/check.py $(METRICS)
 endif
 
-LAST_RELEASE := 134c25c
+LAST_RELEASE := 1b49af5
 old_source = $(abspath $(TARGET))/last-release/$(LAST_RELEASE)
 # $(call old_programs,PROFILE) is the folder of the last release's programs.
 old_programs = $(abspath $(or $(OLD),$(old_source)/target/$(1)))

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_api::{cluster::ClusterView, index::ApiIndex};
 use ursa_ctl_client::client::{BlockingClient, typed};
@@ -88,27 +87,10 @@ fn list(client: &mut BlockingClient, path: &str) -> Result<Vec<Value>> {
     }
 }
 
-/// Finds the release of the node that answers. Releases up to 0.4 all report the same number, so their routes tell them apart.
+/// Finds the release of the node that answers. If the setting `reported_version` hides it, the feature levels of the nodes decide.
 fn own_release(client: &mut BlockingClient) -> Result<UrsaRelease> {
     let index: ApiIndex = client.read_as("/")?;
-    if let Some(release) = UrsaRelease::of_control_plane(&index.version) {
-        return Ok(release);
-    }
-    #[derive(Default, Deserialize)]
-    #[serde(default, rename_all = "camelCase")]
-    struct Features {
-        resources: Vec<Value>,
-        checks_itself: bool,
-    }
-    let has_type = |types: &Features, kind: Kind| types.resources.iter().any(|one| meta(one).name == kind.name());
-    let types: Features = client.read_as("/_resources")?;
-    Ok(match client.find("/_health")?.as_ref().map(typed::<Features>).transpose()? {
-        Some(health) if health.checks_itself => UrsaRelease::V0_5,
-        Some(_) => UrsaRelease::V0_4,
-        None if has_type(&types, Kind::CaRotation) || has_type(&types, Kind::Rollout) => UrsaRelease::V0_3,
-        None if has_type(&types, Kind::MeshJWT) => UrsaRelease::V0_2,
-        None => UrsaRelease::V0_1,
-    })
+    Ok(UrsaRelease::of_control_plane(&index.version).unwrap_or(UrsaRelease::CURRENT))
 }
 
 /// Whether a proxy's version is that of an earlier release of Ursa. A proxy that has never connected has no version.
@@ -192,7 +174,6 @@ impl Mesh {
         table.row([self.title().into(), self.own.to_string().into(), own_proxies]);
         for (zone, (release, is_online)) in &self.zones {
             let version = match *release {
-                Some(UrsaRelease::V0_3) => "0.3 or older".to_owned(),
                 Some(release) => release.to_string(),
                 None => "Kuma, or never connected".to_owned(),
             };
@@ -440,7 +421,7 @@ mod tests {
 
     #[test]
     fn older_proxies_are_only_those_with_an_earlier_version_of_ursa() {
-        assert!(["0.1.0", "0.5.1", "3.0.0-preview.ursa.0.6.0"].into_iter().all(is_older));
+        assert!(["0.7.1", "3.0.0-preview.ursa.0.7.0"].into_iter().all(is_older));
         assert!(!["", "2.14.3", env!("CARGO_PKG_VERSION")].into_iter().any(is_older));
     }
 }

@@ -4,9 +4,12 @@
 //! - A zone that would ignore a protecting field gets a stricter policy instead ([`fallback`]).
 //! - Data that an older release would misread raises the store's feature level, so that release refuses to start on it.
 //!
-//! A line of the table has a path, the first release that knows it, and the word `protects` if a program that ignores it allows more than
-//! the user wrote. A path is `Kind`, `Kind.field.field`, `Kind.field=Value` or `Kind[label!=value]`. A list needs no step, and `*` is any
-//! key of a map.
+//! A line of the table has these words:
+//!
+//! 1. A path: `Kind`, `Kind.field.field`, `Kind.field=Value` or `Kind[label!=value]`. A list needs no step, and `*` is any key of a map.
+//! 2. The first release that knows the path. 0.7 stands for the earlier ones too, and `Kuma` for what Ursa has always had.
+//! 3. `level=N`, if stored data with the path needs a lower feature level than that of the release.
+//! 4. `protects`, if a program that ignores the path allows more than the user wrote.
 
 use std::{fmt, sync::LazyLock};
 
@@ -40,14 +43,21 @@ pub struct ReleaseCapability {
     pub part: CapabilityScope,
     /// The first release that knows the part.
     pub since: UrsaRelease,
+    /// The lowest feature level of a program that knows the part.
+    pub level: u32,
     /// Whether a program that ignores the part allows more than the user wrote.
     pub protects: bool,
 }
 
 impl ReleaseCapability {
     fn parse(line: &'static str) -> Option<Self> {
-        let mut words = line.split(' ');
-        let (path, since) = (words.next()?, words.next()?.parse().ok()?);
+        let mut words = line.split(' ').peekable();
+        let (path, since) = (words.next()?, words.next()?);
+        let since = if since == "Kuma" { UrsaRelease::KUMA } else { since.parse().ok()? };
+        let level = match words.next_if(|word| word.starts_with("level=")) {
+            Some(word) => word.strip_prefix("level=")?.parse().ok()?,
+            None => since.level(),
+        };
         let protects = words.next().map_or(Some(false), |word| (word == "protects").then_some(true))?;
         let (kind, part) = match (path.split_once('['), path.split_once('.')) {
             (Some((kind, label)), _) => {
@@ -64,6 +74,7 @@ impl ReleaseCapability {
             kind: kind.parse().ok()?,
             part,
             since,
+            level,
             protects,
         })
     }
@@ -79,7 +90,7 @@ impl ReleaseCapability {
 
     /// Whether the part is a value that a release of a lower feature level cannot parse. That release would skip the whole resource.
     pub fn is_unreadable_before(&self) -> bool {
-        matches!(self.part, CapabilityScope::Field(_, Some(_))) && self.since.level() > UrsaRelease::V0_1.level()
+        matches!(self.part, CapabilityScope::Field(_, Some(_))) && self.level > 1
     }
 
     /// Whether only zones act on the part. A global control plane of any release stores such a label, and passes it on unchanged.
@@ -140,7 +151,7 @@ pub fn unknown_to(release: UrsaRelease) -> impl Iterator<Item = &'static Release
     DECISIVE.iter().filter(move |capability| capability.since > release)
 }
 
-/// Returns the form in which a zone of this release gets a policy. Pass [`UrsaRelease::V0_1`] for Kuma.
+/// Returns the form in which a zone of this release gets a policy. Pass [`UrsaRelease::KUMA`] for Kuma.
 pub fn fallback(release: UrsaRelease, kind: Kind, spec: &Value) -> OldZonePolicyFallback {
     let is_ignored =
         |one: &ReleaseCapability| one.kind == kind && matches!(one.part, CapabilityScope::Field(..)) && one.is_used(&Labels::new(), spec);

@@ -11,7 +11,8 @@ use ursa_store::Store;
 
 /// Returns what a control plane of this role would misread, if its program knows only this feature level.
 fn above(level: u32, role: ControlPlaneRole) -> impl Iterator<Item = &'static ReleaseCapability> {
-    unknown_to(UrsaRelease::of_level(level)).filter(move |capability| match role {
+    let newer = unknown_to(UrsaRelease::KUMA).filter(move |capability| capability.level > level);
+    newer.filter(move |capability| match role {
         ControlPlaneRole::Global => !capability.is_only_for_zones(),
         ControlPlaneRole::Zone => !capability.is_only_for_the_global(),
     })
@@ -28,7 +29,7 @@ fn is_used(capability: &ReleaseCapability, resource: &Resource) -> bool {
 pub(crate) fn needed_level(role: ControlPlaneRole) -> fn(&StoreView) -> u32 {
     fn of(view: &StoreView, role: ControlPlaneRole) -> u32 {
         let used = above(1, role).filter(|capability| view.list(capability.kind).any(|stored| is_used(capability, stored)));
-        used.map(|capability| capability.since.level()).max().unwrap_or(1)
+        used.map(|capability| capability.level).max().unwrap_or(1)
     }
     match role {
         ControlPlaneRole::Global => |view| of(view, ControlPlaneRole::Global),
@@ -60,7 +61,7 @@ pub(crate) fn new_to(store: &Store, role: ControlPlaneRole, ops: &[WriteOp]) -> 
 /// Returns the reason if one of these nodes cannot take a capability. Each node comes with the highest feature level that it has announced.
 pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &ReleaseCapability) -> Option<String> {
     let since = capability.since;
-    let (node, level) = nodes.iter().find(|(_, level)| level.is_none_or(|level| level < since.level()))?;
+    let (node, level) = nodes.iter().find(|(_, level)| level.is_none_or(|level| level < capability.level))?;
     let harm = if capability.part == CapabilityScope::Kind {
         "cannot store"
     } else if capability.is_unreadable_before() {
@@ -80,7 +81,7 @@ pub(crate) fn refused_by_node(nodes: &[(u64, Option<u32>)], capability: &Release
 /// label has none. The labels that every new Mesh gets are accepted, and `ursactl check` names the zones that ignore them.
 pub(crate) fn refused_by_zone(catalog: &ResourceCatalog, ops: &[WriteOp]) -> Option<String> {
     let view = &catalog.durable;
-    let mut labels = unknown_to(UrsaRelease::V0_1).filter(|capability| capability.is_only_for_zones());
+    let mut labels = unknown_to(UrsaRelease::KUMA).filter(|capability| capability.is_only_for_zones());
     labels.find_map(|capability| {
         let is_default = |put: &PutOp| {
             let mut defaults = Labels::new();
@@ -116,7 +117,7 @@ mod tests {
         assert_eq!(refused_by_node(&[(2, Some(2)), (3, Some(2))], guards), None);
         assert_eq!(
             refused_by_node(&[(2, Some(2)), (3, Some(1))], guards).unwrap(),
-            "node 3 is older than 0.5, and would ignore the label ursa.io/guards of a Mesh: upgrade that node first"
+            "node 3 is older than 0.7, and would ignore the label ursa.io/guards of a Mesh: upgrade that node first"
         );
         assert!(
             refused_by_node(&[(2, None)], guards)

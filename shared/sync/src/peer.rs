@@ -199,10 +199,10 @@ impl ReleaseLine {
     /// The line of this build, whose zones get every resource as it is stored.
     pub const OURS: Self = Self::Ursa(UrsaRelease::CURRENT);
 
-    /// Returns the release whose protecting fields the zone knows. Kuma knows no more of them than the first release.
+    /// Returns the release whose protecting fields the zone knows.
     pub fn release(self) -> UrsaRelease {
         match self {
-            Self::V2 | Self::V3 => UrsaRelease::V0_1,
+            Self::V2 | Self::V3 => UrsaRelease::KUMA,
             Self::Ursa(release) => release,
         }
     }
@@ -275,17 +275,11 @@ impl KdsPeerInfo {
         if major_2 || self.features.contains(KdsPeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF) {
             return ReleaseLine::V2;
         }
-        // Releases up to 0.4 all report the same version, so only their features tell them apart.
-        let reported =
-            UrsaRelease::of_control_plane(&self.version[0]).map_or(UrsaRelease::V0_5, |reported| reported.min(UrsaRelease::CURRENT));
-        let releases = [
-            (KdsPeerFeatures::CLOSED_GUARDS, reported),
-            (KdsPeerFeatures::REQUEST_RULES, UrsaRelease::V0_4),
-            (KdsPeerFeatures::GATEWAY_ROUTES, UrsaRelease::V0_3),
-            (KdsPeerFeatures::PROGRESS, UrsaRelease::V0_2),
-        ];
-        let newest = releases.into_iter().find(|(feature, _)| self.features.contains(*feature));
-        newest.map_or(ReleaseLine::V3, |(_, release)| ReleaseLine::Ursa(release))
+        if !self.features.contains(KdsPeerFeatures::REQUEST_RULES) {
+            return ReleaseLine::V3;
+        }
+        let reported = UrsaRelease::of_control_plane(&self.version[0]).unwrap_or(UrsaRelease::V0_7);
+        ReleaseLine::Ursa(reported.clamp(UrsaRelease::V0_7, UrsaRelease::CURRENT))
     }
 }
 
@@ -397,13 +391,8 @@ mod tests {
         assert_eq!(with("2.14.3", KdsPeerFeatures::default()).line(), ReleaseLine::V2);
         assert_eq!(with("", KdsPeerFeatures::OPTIONAL_TOP_LEVEL_TARGET_REF).line(), ReleaseLine::V2);
         assert_eq!(with("3.0.0", KdsPeerFeatures::default()).line(), ReleaseLine::V3);
-        let older = [
-            KdsPeerFeatures::PROGRESS,
-            KdsPeerFeatures::GATEWAY_ROUTES,
-            KdsPeerFeatures::REQUEST_RULES,
-        ];
-        let releases = older.map(|feature| with("3.0.0-preview.ursa.0.1.0", feature).line().release());
-        assert_eq!(releases, [UrsaRelease::V0_2, UrsaRelease::V0_3, UrsaRelease::V0_4]);
+        let previous = with("3.0.0-preview.ursa.0.7.1", KdsPeerFeatures::OURS_IN_NODE);
+        assert_eq!(previous.line(), ReleaseLine::Ursa(UrsaRelease::V0_7));
     }
 
     #[test]

@@ -66,7 +66,7 @@ pub struct RotateKeyArgs {
     /// The old keys have leaked: add a key, and renew no token until --finish
     #[arg(long, conflicts_with_all = ["finish", "revoke_old"])]
     leaked: bool,
-    /// With --finish: even if zones or proxies still use old tokens. With --per-zone: even if zones are too old for it
+    /// With --finish: even if zones or proxies still use old tokens. With --per-zone: even if zones run Kuma
     #[arg(long, requires = "forcible", conflicts_with = "revoke_old")]
     force: bool,
     /// Do not ask for confirmation

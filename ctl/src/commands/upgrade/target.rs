@@ -96,7 +96,7 @@ mod tests {
             (VERSION, ""),
             (&earlier[0], ""),
             (&earlier[1], ""),
-            (&earlier[2], "must not skip"),
+            ("0.6.0", "must not skip"),
             (&format!("{}.99", UrsaRelease::CURRENT), "newer ursactl"),
             ("99.0.0", "newer ursactl"),
             ("", "unknown version"),

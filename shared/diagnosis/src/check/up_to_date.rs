@@ -8,7 +8,6 @@ use ursa_api::{
 };
 use ursa_model::{
     Kind, Resource,
-    capabilities::UrsaRelease,
     kind::dataplane_insight::{BEHIND_AFTER, LagCause},
 };
 
@@ -19,12 +18,12 @@ const REFUSAL_ADVICE: &str = "`ursactl events --reason ConfigRefused` says what 
 
 /// Runs the checks that need only the catalog. Returns the name and the findings of each.
 pub(super) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFinding>); 3] {
-    let (catalog, mut of_zones, mut distances, mut older) = (&evidence.catalog, BTreeMap::new(), Vec::new(), Vec::new());
+    let (catalog, mut of_zones, mut distances, mut kuma) = (&evidence.catalog, BTreeMap::new(), Vec::new(), Vec::new());
     let (zones, proxies) = (catalog.list(Kind::Zone), evidence.list(Kind::Dataplane));
     for zone in zones.iter().filter(|_| evidence.here.is_none()) {
         let insight = health::zone_insight(catalog, zone.name()).unwrap_or_default();
         distances.extend(insight.ursa_round_trip_ms.filter(|_| insight.is_online()).zip(Some(zone.name())));
-        older.extend((insight.release() < Some(UrsaRelease::V0_5)).then_some(zone.name()));
+        kuma.extend(insight.release().is_none().then_some(zone.name()));
         // A disconnected zone counts with its last version, because the global control plane may be newer.
         let last = insight
             .subscriptions
@@ -38,7 +37,7 @@ pub(super) fn checks(evidence: &IncidentEvidence) -> [(&'static str, Vec<CheckFi
     };
     let has_refused = |proxy: &&Arc<Resource>| {
         let refusals = || open_stream(proxy)?.status.total.responses_rejected.parse::<u64>().ok();
-        proxy.zone().is_some_and(|zone| older.contains(&zone)) && refusals() > Some(0)
+        proxy.zone().is_some_and(|zone| kuma.contains(&zone)) && refusals() > Some(0)
     };
     let refused = have_refused(proxies.iter().filter(has_refused).map(|proxy| proxy.display_name()));
     let of_proxies = proxies.iter().map(|proxy| {
@@ -60,7 +59,7 @@ pub fn round_trips<'a>(zones: impl IntoIterator<Item = (u32, &'a str)>) -> Vec<C
     Vec::from_iter(zones.into_iter().max().map(describe))
 }
 
-/// Returns Ursa's own part of a version such as `3.0.0-preview.ursa.0.5.0`. The part before it is for Kuma's tools.
+/// Returns Ursa's own part of a version such as `3.0.0-preview.ursa.0.7.0`. The part before it is for Kuma's tools.
 pub fn own_version(version: &str) -> &str {
     version.rsplit_once(".ursa.").map_or(version, |(_, own)| own)
 }
@@ -97,7 +96,7 @@ pub fn refusing(in_effect: &PropagationStatus, mesh: Option<&str>) -> Vec<CheckF
     Vec::from_iter((!names.is_empty()).then(|| CheckFinding::new(CheckStatus::Failed, message, REFUSAL_ADVICE)))
 }
 
-/// Warns of proxies whose zone runs Kuma or a release before 0.5, and so only counts the refusals since they connected.
+/// Warns of proxies whose zone runs Kuma, and so only counts the refusals since they connected.
 pub fn have_refused<'a>(proxies: impl Iterator<Item = &'a str>) -> Option<CheckFinding> {
     let names = Some(listed(proxies)).filter(|names| !names.is_empty())?;
     let message = format!("The Envoys of {names} have refused a configuration since they connected; it is not known whether they still do");

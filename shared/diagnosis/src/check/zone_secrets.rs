@@ -11,34 +11,14 @@ use ursa_state::ResourceCatalog;
 
 use crate::{CheckFinding, CheckStatus, IncidentEvidence, finding::named_zones, health};
 
-/// The zones that need the private half of the global's key of proxy tokens.
-#[derive(Debug, Default)]
-pub struct ZonesNeedingPrivateKey {
-    /// Kuma reads the private key even to verify a token. Source: Kuma, `GetPublicKey` in `pkg/core/tokens/signing_key_accessor.go`.
-    pub kuma: Vec<String>,
-    /// Ursa 0.5 and earlier verify with the public half, but have no key of their own.
-    pub ursa: Vec<String>,
-}
-
-impl ZonesNeedingPrivateKey {
-    /// Finds the zones by what they announced at their last connection.
-    pub fn of(catalog: &ResourceCatalog) -> Self {
-        let mut older = Self::default();
-        for zone in catalog.list(Kind::Zone) {
-            match health::zone_insight(catalog, zone.name()).filter(|one| !one.ursa_own_token_keys && !one.subscriptions.is_empty()) {
-                Some(insight) if insight.release().is_none() => older.kuma.push(zone.name().to_owned()),
-                Some(_) => older.ursa.push(zone.name().to_owned()),
-                None => {}
-            }
-        }
-        older
-    }
-
-    /// Names all these zones in words, or returns `None` if there is none.
-    pub fn named(&self) -> Option<String> {
-        let all: Vec<&String> = self.kuma.iter().chain(&self.ursa).collect();
-        (!all.is_empty()).then(|| named_zones(&all))
-    }
+/// Names the zones that ran Kuma at their last connection, or returns `None` if there is none. They need the private half of the global's
+/// key of proxy tokens, even to verify a token. Source: Kuma, `GetPublicKey` in `pkg/core/tokens/signing_key_accessor.go`.
+pub fn kuma_zones(catalog: &ResourceCatalog) -> Option<String> {
+    let zones = catalog.list(Kind::Zone);
+    let is_kuma =
+        |zone: &&str| health::zone_insight(catalog, zone).is_some_and(|one| one.release().is_none() && !one.subscriptions.is_empty());
+    let kuma = Vec::from_iter(zones.iter().map(|zone| zone.name()).filter(is_kuma));
+    (!kuma.is_empty()).then(|| named_zones(&kuma))
 }
 
 /// Returns the number of a Secret that holds a key of proxy tokens.
@@ -54,7 +34,7 @@ pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     if evidence.here.is_some() {
         return Vec::new();
     }
-    let (mut secrets, older) = (evidence.list(Kind::Secret), ZonesNeedingPrivateKey::of(&evidence.catalog));
+    let (mut secrets, kuma) = (evidence.list(Kind::Secret), kuma_zones(&evidence.catalog));
     secrets.retain(|secret| serial(secret).is_some());
     secrets.sort_by_cached_key(|secret| serial(secret));
     let mut meshes = BTreeMap::<&str, Vec<Option<&str>>>::new();
@@ -64,7 +44,7 @@ pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     meshes
         .iter()
         .flat_map(|(mesh, keys)| {
-            of_mesh(mesh, keys, &older)
+            of_mesh(mesh, keys, kuma.as_deref())
                 .into_iter()
                 .map(|one| one.about(crate::FindingSubject::mesh(mesh)))
         })
@@ -72,37 +52,27 @@ pub(super) fn findings(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
 }
 
 /// Checks one mesh. `keys` has the label `ursa.io/private-key` of each of its keys, oldest first.
-fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &ZonesNeedingPrivateKey) -> Vec<CheckFinding> {
+fn of_mesh(mesh: &str, keys: &[Option<&str>], kuma: Option<&str>) -> Vec<CheckFinding> {
     let command = |flag: &str| format!("`ursactl token rotate-key dataplane --mesh {mesh} --{flag}`");
     let newest = keys.last().copied().flatten();
     let moving = format!("{}; existing tokens stay valid", command("per-zone"));
     if newest.is_none_or(|value| value == secret::SHARED) {
         let message = format!("In mesh {mesh}, every zone has the key of proxy tokens, so one zone can get the identities of all others");
-        return vec![match older.named() {
+        return vec![match kuma {
             Some(zones) if newest.is_some() => CheckFinding::ok(format!("{message}. You have chosen that for {zones}")),
             Some(zones) => CheckFinding::new(CheckStatus::Warning, message, format!("Upgrade {zones}. Then run {moving}")),
             None => CheckFinding::new(CheckStatus::Warning, message, format!("Run {moving}")),
         }];
     }
     let mut found = Vec::new();
-    let sharing = format!(
-        "{}, which lets each zone get the identities of all others",
-        command("share-with-zones")
-    );
-    if !older.kuma.is_empty() {
-        let message = format!(
-            "Kuma accepts no proxy token of mesh {mesh} in {}: it needs the private key",
-            named_zones(&older.kuma)
-        );
-        found.push(CheckFinding::new(CheckStatus::Failed, message, format!("Run {sharing}")));
-    }
-    if !older.ursa.is_empty() {
-        let zones = named_zones(&older.ursa);
-        let message = format!("Ursa 0.5 or older cannot issue proxy tokens of mesh {mesh} in {zones}, so no Pod or machine can join there");
+    if let Some(zones) = kuma {
         found.push(CheckFinding::new(
-            CheckStatus::Warning,
-            message,
-            format!("Upgrade {zones}. Or run {sharing}"),
+            CheckStatus::Failed,
+            format!("Kuma accepts no proxy token of mesh {mesh} in {zones}: it needs the private key"),
+            format!(
+                "Run {}, which lets each zone get the identities of all others",
+                command("share-with-zones")
+            ),
         ));
     }
     if newest != Some(GLOBAL_ONLY) {
@@ -122,7 +92,7 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], older: &ZonesNeedingPrivateKey) ->
     found
 }
 
-/// Checks that this zone has got nothing that its labels withhold. Kuma and Ursa 0.5 ignore these labels.
+/// Checks that this zone has got nothing that its labels withhold. Kuma ignores these labels.
 pub(super) fn disclosed(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     let Some(here) = evidence.here.as_deref() else { return Vec::new() };
     let is_disclosed = |one: &Arc<Resource>| {
@@ -150,32 +120,22 @@ mod tests {
     #[test]
     fn each_signing_key_state_gets_its_own_advice() {
         let (own, shared) = (Some(GLOBAL_ONLY), Some(secret::SHARED));
-        let none = ZonesNeedingPrivateKey::default();
-        let kuma = ZonesNeedingPrivateKey {
-            kuma: vec!["west".into()],
-            ursa: Vec::new(),
-        };
-        let ursa = ZonesNeedingPrivateKey {
-            kuma: Vec::new(),
-            ursa: vec!["west".into()],
-        };
-        assert!(of_mesh("m", &[own, own], &none).is_empty());
-        for (keys, older, verdict, advice) in [
+        let (none, kuma) = (None, Some("zone west"));
+        assert!(of_mesh("m", &[own, own], none).is_empty());
+        for (keys, zones, verdict, advice) in [
             (
                 vec![None],
-                &none,
+                none,
                 CheckStatus::Warning,
                 "Run `ursactl token rotate-key dataplane --mesh m --per-zone`",
             ),
-            (vec![None], &ursa, CheckStatus::Warning, "Upgrade zone west. Then"),
-            (vec![None, own], &none, CheckStatus::Warning, "--finish"),
-            (vec![Some(secret::IMPORTED)], &none, CheckStatus::Warning, "--per-zone"),
-            (vec![own], &kuma, CheckStatus::Failed, "--share-with-zones"),
-            (vec![own], &ursa, CheckStatus::Warning, "--share-with-zones"),
-            (vec![shared], &kuma, CheckStatus::Ok, ""),
-            (vec![shared], &none, CheckStatus::Warning, "--per-zone"),
+            (vec![None, own], none, CheckStatus::Warning, "--finish"),
+            (vec![Some(secret::IMPORTED)], none, CheckStatus::Warning, "--per-zone"),
+            (vec![own], kuma, CheckStatus::Failed, "--share-with-zones"),
+            (vec![shared], kuma, CheckStatus::Ok, ""),
+            (vec![shared], none, CheckStatus::Warning, "--per-zone"),
         ] {
-            let found = of_mesh("m", &keys, older);
+            let found = of_mesh("m", &keys, zones);
             assert!(
                 found.len() == 1 && found[0].verdict == verdict && found[0].advice.contains(advice),
                 "{found:?}"

@@ -54,23 +54,20 @@ fn release_that_adds_a_security_field_has_a_new_feature_level() {
     assert_eq!(UrsaRelease::all().next_back(), Some(UrsaRelease::CURRENT));
     for line in lines() {
         let capability = ReleaseCapability::parse(line).expect(line);
-        assert!(UrsaRelease::all().any(|release| release == capability.since), "{line}");
+        let is_known = capability.since == UrsaRelease::KUMA || UrsaRelease::all().any(|release| release == capability.since);
+        assert!(is_known && capability.level <= capability.since.level(), "{line}");
     }
-    for capability in unknown_to(UrsaRelease::V0_4) {
+    for capability in unknown_to(UrsaRelease::V0_7) {
         let before = UrsaRelease::all().rfind(|release| *release < capability.since).unwrap();
-        assert!(capability.since.level() > before.level(), "{capability} needs a new feature level");
+        assert!(capability.level > before.level(), "{capability} needs a new feature level");
     }
-    assert_eq!(
-        [1, 2, 3].map(UrsaRelease::of_level),
-        [UrsaRelease::V0_4, UrsaRelease::V0_5, UrsaRelease::V0_7]
-    );
+    assert_eq!([3, 4].map(UrsaRelease::of_level), [UrsaRelease::V0_7, UrsaRelease::V0_8]);
 }
 
 #[test]
 fn versions_are_read_in_each_form() {
-    let versions = ["0.5.0", "3.0.0-preview.ursa.0.5.2", "0.1.0", "3.0.0-preview.ursa.0.1.0", "", "dev"];
-    let newest = Some(UrsaRelease::V0_5);
-    assert_eq!(versions.map(UrsaRelease::of_version), [newest, newest, None, None, None, None]);
+    let (versions, known) = (["0.7.0", "3.0.0-preview.ursa.0.7.2", "", "dev"], Some(UrsaRelease::V0_7));
+    assert_eq!(versions.map(UrsaRelease::of_version), [known, known, None, None]);
     assert_eq!(UrsaRelease::of_control_plane("2.14.3"), None);
 }
 
@@ -100,14 +97,14 @@ fn protecting_policies() -> Vec<(Kind, Value)> {
 fn older_zone_never_gets_a_security_field_it_would_ignore() {
     let (policies, labels) = (protecting_policies(), Labels::new());
     let fields = |release| unknown_to(release).filter(|one| matches!(one.part, CapabilityScope::Field(..)));
-    for field in fields(UrsaRelease::V0_1).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
+    for field in fields(UrsaRelease::KUMA).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
         let is_tested = |(kind, spec): &(Kind, Value)| *kind == field.kind && field.is_used(&labels, spec);
         assert!(
             policies.iter().any(is_tested),
             "{field} needs a stricter form, and a policy in this test"
         );
     }
-    for release in UrsaRelease::all() {
+    for release in UrsaRelease::all().chain([UrsaRelease::KUMA]) {
         for (kind, spec) in &policies {
             let ignored = |spec: &Value| fields(release).any(|one| one.kind == *kind && one.is_used(&labels, spec));
             match fallback(release, *kind, spec) {
@@ -120,19 +117,19 @@ fn older_zone_never_gets_a_security_field_it_would_ignore() {
 }
 
 #[test]
-fn jwt_claims_fall_back_to_rejecting_all_tokens_in_older_zones() {
+fn jwt_claims_fall_back_to_rejecting_all_tokens_in_kuma_zones() {
     let (kind, spec) = protecting_policies().pop().unwrap();
-    let OldZonePolicyFallback::Stricter(stricter) = fallback(UrsaRelease::V0_2, kind, &spec) else {
-        panic!("0.2 gets the claims");
+    let OldZonePolicyFallback::Stricter(stricter) = fallback(UrsaRelease::KUMA, kind, &spec) else {
+        panic!("Kuma gets the claims");
     };
     let provider = &stricter["rules"][0]["default"]["providers"][0];
     assert_eq!(provider["audiences"], json!([request_rules::NO_AUDIENCE]));
-    assert_eq!(fallback(UrsaRelease::V0_3, kind, &spec), OldZonePolicyFallback::Unchanged);
+    assert_eq!(fallback(UrsaRelease::V0_7, kind, &spec), OldZonePolicyFallback::Unchanged);
 }
 
 #[test]
 fn guards_label_counts_as_used_unless_absent_or_open() {
-    let guards = unknown_to(UrsaRelease::V0_4).next().unwrap();
+    let guards = find("Mesh[ursa.io/guards!=open]").unwrap();
     let is_used = |value: Option<&str>| {
         let labels = value.map(|value| ("ursa.io/guards".to_owned(), value.to_owned()));
         guards.is_used(&labels.into_iter().collect(), &json!({}))

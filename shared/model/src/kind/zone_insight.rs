@@ -187,16 +187,11 @@ impl ZoneInsight {
             .any(|s| s.connect_time.is_some() && s.disconnect_time.is_none())
     }
 
-    /// Returns the release that the zone ran at its last connection. 0.3 stands for the older ones too. Returns `None` for Kuma.
+    /// Returns the release that the zone ran at its last connection. Returns `None` for Kuma.
     pub fn release(&self) -> Option<UrsaRelease> {
         let version = self.subscriptions.last().and_then(|last| last.version.as_ref()?.kuma_cp.as_ref());
-        let by_features = match (self.ursa_closed_guards, self.ursa_request_rules) {
-            (true, _) => UrsaRelease::V0_5,
-            (false, true) => UrsaRelease::V0_4,
-            (false, false) => UrsaRelease::V0_3,
-        };
         let reported = version.and_then(|version| UrsaRelease::of_control_plane(&version.version));
-        self.ursa_progress.as_ref().map(|_| reported.unwrap_or(by_features))
+        self.ursa_progress.as_ref().map(|_| reported.unwrap_or(UrsaRelease::V0_7))
     }
 }
 

@@ -6,7 +6,7 @@ use ursa_backend::{
     proxy_key::{self, ProxyTokenKey},
     proxy_signing,
 };
-use ursa_diagnosis::check::zone_secrets::ZonesNeedingPrivateKey;
+use ursa_diagnosis::check::zone_secrets::kuma_zones;
 use ursa_model::kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED, is_withheld};
 use ursa_pki::token::LEEWAY;
 use ursa_state::WriteOp;
@@ -14,17 +14,17 @@ use ursa_state::WriteOp;
 use crate::base::Error;
 use crate::routing::RequestContext;
 
-/// Refuses a `sharing` that would have no effect, or that would leave older zones without a key.
+/// Refuses a `sharing` that would have no effect, or that would leave Kuma's zones without a key.
 pub(super) fn check_sharing(call: &RequestContext, request: &KeyRotation) -> Result<(), Error> {
     let Some(sharing) = request.sharing else { return Ok(()) };
     if request.kind != TokenKind::Dataplane || request.step == KeyRotationStep::Finish || !call.api().site.is_global() {
         let why = "is only for a new key of the kind dataplane, at the global control plane";
         return Err(Error::invalid_field("Invalid request", "sharing", why));
     }
-    match ZonesNeedingPrivateKey::of(&call.catalog).named() {
+    match kuma_zones(&call.catalog) {
         Some(zones) if sharing == SigningKeySharing::PerZone && request.step == KeyRotationStep::Begin && !request.force => {
             Err(Error::conflict(format_args!(
-                "no new proxy could join {zones}: Kuma, and Ursa up to 0.5, need the private key. Upgrade first, or add --force"
+                "no new proxy could join {zones}: Kuma needs the private key. Move to Ursa first, or add --force"
             )))
         }
         _ => Ok(()),
@@ -38,14 +38,12 @@ pub(super) fn complete(call: &RequestContext, request: &KeyRotation, ops: &mut V
     }
     if request.step != KeyRotationStep::Begin {
         change.done += " Each zone removes its own old keys too, as soon as it is connected.";
-        change
-            .warnings
-            .extend(ZonesNeedingPrivateKey::of(&call.catalog).named().map(|zones| {
-                format!(
-                    "keys from before a zone joined stay valid in {zones}: there, delete the zone's own Secrets whose names contain \
+        change.warnings.extend(kuma_zones(&call.catalog).map(|zones| {
+            format!(
+                "keys from before a zone joined stay valid in {zones}: there, delete the zone's own Secrets whose names contain \
                  dataplane-token-signing-key"
-                )
-            }));
+            )
+        }));
     }
     let Some(sharing) = request.sharing else { return };
     let (value, done) = match sharing {

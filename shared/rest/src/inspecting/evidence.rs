@@ -10,7 +10,7 @@ use ursa_diagnosis::{
         counters::{EnvoyCounters, EnvoyCountersResult},
     },
 };
-use ursa_model::{Kind, Kri, Resource, ResourceKey, Timestamp, capabilities::UrsaRelease, kind::zone_insight::ZoneInsight};
+use ursa_model::{Kri, Resource, Timestamp};
 use ursa_questions::question::DiagnosticQuery;
 use ursa_runtime::lease::Deadline;
 use ursa_state::{ResourceCatalog, events::EventReason};
@@ -98,25 +98,7 @@ pub(super) fn no_proxies() -> Error {
 
 /// Asks the zones for their traffic statistics. Returns the statistics of each zone that responded, and a list of the zones that did not.
 pub(super) async fn ask_traffic(call: &RequestContext, wanted: TrafficQuery) -> Result<(Vec<TrafficWindow>, Vec<MissingZone>), Error> {
-    let is_qualified = wanted.service.as_ref().is_some_and(|name| name.contains(['.', '/', ':']));
-    let (windows, mut missing) = asked_at(&*call.api().backend, wanted).await?;
-    // An older zone compares the whole text with each name, so its empty response says nothing.
-    let is_older = |zone: &str| {
-        let insight = ResourceKey::new(Kind::ZoneInsight, "", zone)
-            .ok()
-            .and_then(|key| call.catalog.get(&key));
-        insight.is_some_and(|insight| {
-            insight
-                .spec::<ZoneInsight>()
-                .is_ok_and(|spec| spec.release() < Some(UrsaRelease::V0_7))
-        })
-    };
-    let (unknown, windows): (Vec<_>, _) = windows
-        .into_iter()
-        .partition(|window| is_qualified && window.flows.is_empty() && window.steps.is_empty() && is_older(&window.zone));
-    let reason = "its control plane is older than 0.7, and knows a service only by its name without namespace, zone or port";
-    missing.extend(unknown.into_iter().map(|window| MissingZone::new(window.zone, reason)));
-    Ok((windows, missing))
+    asked_at(&*call.api().backend, wanted).await
 }
 
 /// Like [`ask_traffic`], but without a request.

@@ -15,7 +15,6 @@ use ursa_model::{
         zone::Zone,
         zone_insight::{RefusedResource, ZoneInsight},
     },
-    release::UrsaRelease,
 };
 use ursa_runtime::lease::within;
 use ursa_state::{GlobalRevision, ObservedStateView, ResourceCatalog};
@@ -62,10 +61,10 @@ fn refusal(
     }
 }
 
-/// Whether a zone is connected, and of a release that can say what its proxies run.
+/// Whether a zone is connected, and runs Ursa, which can say what its proxies run.
 pub(super) fn knows_its_proxies(observed: &ObservedStateView, zone: &str) -> bool {
     let insight: ZoneInsight = insight(observed, zone).and_then(|i| i.spec().ok()).unwrap_or_default();
-    insight.is_online() && insight.release() >= Some(UrsaRelease::V0_5)
+    insight.is_online() && insight.release().is_some()
 }
 
 /// Waits until every connected zone that reports progress has stored the revision `wanted`. The wait also ends after
