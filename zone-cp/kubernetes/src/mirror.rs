@@ -1,9 +1,10 @@
 //! Keeps the zone's store and the cluster equal: reads and writes objects, and records its progress. [`super::sides`] decides what to write.
-//! An invalid object keeps its last valid version ([`reader`], [`last_valid`]).
+//! An invalid object keeps its last valid version ([`reader`], [`last_valid`]). A guard without one closes its ports ([`stand_in`]).
 
 mod last_valid;
 mod reader;
 mod requests;
+mod stand_in;
 #[cfg(test)]
 mod tests;
 

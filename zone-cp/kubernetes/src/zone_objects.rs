@@ -51,7 +51,11 @@ fn find<'a>(
         }
         Ok(read) => read?.put,
         Err(found) => {
-            let message = format!("It is not applied, and its last valid version stays, if it had one: {found}");
+            let guard = match kind {
+                Kind::MeshTrafficPermission | Kind::MeshJWT => ". Otherwise a denial or a MeshJWT closes the ports that it selects",
+                _ => "",
+            };
+            let message = format!("It is not applied, and its last valid version stays, if it had one{guard}: {found}");
             return Some(Err(Progress::Stalled("Invalid", message)));
         }
     };

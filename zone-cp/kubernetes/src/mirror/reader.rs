@@ -11,7 +11,7 @@ use ursa_state::{
     events::{EventReason, EventRecorder, EventSubject, NewEvent},
 };
 
-use super::last_valid::LastValid;
+use super::{last_valid::LastValid, stand_in};
 use crate::{
     global_objects::desired::Desired,
     objects::{self, ClusterResource, Installation},
@@ -113,10 +113,20 @@ impl Reader {
             self.clear(&id);
             return resource;
         };
+        let is_stored = |key: ResourceKey| view.get(&key).is_some_and(|stored| !stand_in::is_stand_in(stored));
+        let has_version = resource.is_some() || self.key(kind, object).is_some_and(is_stored);
+        let closing = if has_version {
+            None
+        } else {
+            stand_in::of(kind, object, &self.place)
+        };
+        // An object that no longer denies keeps closing its ports until it is valid.
+        let still_closes = !has_version && self.key(kind, object).is_some_and(|key| view.get(&key).is_some());
         let effect = match &resource {
+            None if closing.is_some() || still_closes => "the ports that it selects refuse everybody",
             Some(resource) if !resource.defects.is_empty() => "it applies, because no valid version is known",
             None if objects::is_global(object) => "it is not sent to the global control plane",
-            None if self.key(kind, object).is_none_or(|key| view.get(&key).is_none()) => "it is not applied",
+            None if !has_version => "it is not applied",
             _ => "its last valid version applies",
         };
         let subject = EventSubject::named(kind, objects::mesh(kind, object), &id.1);
@@ -131,7 +141,7 @@ impl Reader {
             }
             self.invalid.insert(id, event);
         }
-        resource
+        resource.or(closing)
     }
 
     /// Returns the version of an object that applies, and the object's violations if it is invalid.

@@ -87,6 +87,48 @@ fn permission() -> (Kind, DynamicObject, DynamicObject) {
     (row.kind, row.good.within("shop"), row.bad.within("shop"))
 }
 
+/// Whether the store has got only one resource, and that is a stand-in.
+fn closes(applied: &[Value]) -> bool {
+    matches!(applied, [only] if only[1]["rules"].is_string())
+}
+
+#[test]
+fn guard_that_was_never_valid_closes_its_ports_in_its_own_namespace() {
+    let (kind, _, bad) = permission();
+    let with = |spec: Value| {
+        let mut object = bad.clone();
+        object.data["spec"] = spec;
+        Cluster::new().start_with(kind, &[&object])
+    };
+    let (target, typo) = (
+        json!({"kind": "Dataplane", "labels": {"app": "db"}}),
+        json!([{"spiffeID": {"type": "Exact", "value": "web"}}]),
+    );
+    for (written, list, selected) in [
+        (&target, "deny", &target),
+        (&target, "denny", &target),
+        (&json!({"kind": "Pod"}), "deny", &Value::Null),
+    ] {
+        let applied = with(json!({"targetRef": written, "rules": [{"default": {list: typo}}]}));
+        assert!(closes(&applied), "{list}");
+        let (labels, spec) = (serde_json::from_value(applied[0][0].clone()).unwrap(), applied[0][1].clone());
+        let stored = Arc::new(ursa_model::Resource::unstored(
+            ResourceKey::new(kind, "default", "a.shop").unwrap(),
+            labels,
+            spec,
+        ));
+        assert_eq!(stored.spec.value()["targetRef"], *selected);
+        let limits = ["k8s.kuma.io/namespace", "kuma.io/policy-role", "kuma.io/kds-sync"].map(|key| stored.label(key));
+        assert_eq!(limits, [Some("shop"), Some("workload-owner"), Some("disabled")]);
+        let parsed = ursa_policy::PolicyIndex::default().next_of(kind, [stored], &mut Vec::new());
+        assert!(parsed[0].unreadable.is_some());
+    }
+    assert!(
+        with(json!({"rules": [{"default": {"allow": typo}}]})).is_empty(),
+        "an allow that is left out lets nobody in"
+    );
+}
+
 #[test]
 fn last_valid_version_of_every_bad_document_survives_restarts() {
     for row in bad_documents() {
@@ -106,7 +148,8 @@ fn last_valid_version_of_every_bad_document_survives_restarts() {
         }
         let mut cluster = Cluster::new();
         let applied = cluster.start_with(kind, &[&row.bad]);
-        assert_eq!(applied.len(), usize::from(row.class == "defect"), "{why}: without a valid version");
+        assert_eq!(closes(&applied), row.class != "defect", "{why}: without a valid version");
+        assert_eq!(applied.len(), 1, "{why}");
         assert!(cluster.events().contains("ObjectInvalid"), "{why}");
     }
 }
@@ -137,7 +180,7 @@ fn policy_stays_in_its_mesh_if_its_new_mesh_does_not_exist() {
 fn invalid_object_is_reported_until_it_is_corrected() {
     let (mut cluster, (kind, good, bad)) = (Cluster::new(), permission());
     cluster.start_with(kind, &[&bad]);
-    let expected = "ObjectInvalid: MeshTrafficPermission shop/a is invalid, and it is not applied: spec.rules[0]";
+    let expected = "ObjectInvalid: MeshTrafficPermission shop/a is invalid, and the ports that it selects refuse everybody: spec.rules[0]";
     assert!(cluster.events().contains(expected));
     cluster.apply(kind, &Update::Applied(Box::new(bad.clone())));
     assert_eq!(cluster.events(), "", "a write of its status is no new fault");
@@ -163,10 +206,14 @@ fn last_valid_version_is_tied_to_its_object_and_deleted_with_it() {
     cluster.restart();
     assert_eq!(cluster.secrets.len(), 1, "its kind is not listed yet");
     bad.labels_mut().insert("kuma.io/mesh".into(), "other".into());
-    assert_eq!(cluster.start_with(kind, &[&bad, &bad.clone().within("bank")]), applied);
+    let (others, own): (Vec<_>, Vec<_>) = cluster
+        .start_with(kind, &[&bad, &bad.clone().within("bank")])
+        .into_iter()
+        .partition(|one| one[0]["k8s.kuma.io/namespace"] == "bank");
+    assert!(own == applied && closes(&others));
     let gone = cluster.apply(kind, &Update::Deleted(Box::new(bad.clone())));
     assert!(matches!(gone, Some(News::Gone { key, .. }) if key.mesh() == "default"));
-    assert!(cluster.start_with(kind, &[&bad]).is_empty());
+    assert!(closes(&cluster.start_with(kind, &[&bad])));
     cluster.start_with(kind, &[&good]);
     cluster.start_with(kind, &[]);
     assert!(cluster.secrets.is_empty(), "it was deleted while no control plane ran");
@@ -187,11 +234,11 @@ fn last_valid_secret_is_rewritten_if_lost_and_validated_on_read() {
     cluster.apply(kind, &Update::Applied(Box::new(bad.clone())));
     let (_, secret) = cluster.secrets.pop_first().unwrap();
     cluster.apply(Kind::Secret, &Update::Deleted(Box::new(secret)));
-    assert_eq!(cluster.start_with(kind, &[&bad]).len(), 1);
+    assert!(cluster.start_with(kind, &[&bad])[0][1]["rules"].is_array());
     let invalid = json!({"labels": {}, "mesh": null, "spec": bad.data["spec"]}).to_string();
     let encoded = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, invalid);
     cluster.secrets.first_entry().unwrap().get_mut().data["data"]["version"] = encoded.into();
-    assert!(cluster.start_with(kind, &[&bad]).is_empty());
+    assert!(closes(&cluster.start_with(kind, &[&bad])));
 }
 
 #[tokio::test]
