@@ -6,10 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{
-    Kind, Resource, Timestamp,
-    kind::{mesh::DESTINATIONS, rollout::RolloutPhase},
-};
+use ursa_model::{Kind, Resource, Timestamp, kind::rollout::RolloutPhase};
 use ursa_rollout::{
     ActiveRollout,
     drain::{self, ZoneDrain},
@@ -54,9 +51,6 @@ const MAX_FINDINGS: usize = 24;
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// Minimum number of services in a mesh at which the health check suggests that sidecars load destinations on demand. With this many
-/// services, on-demand loading saves more than a third of a sidecar's memory.
-const MANY_SERVICES: usize = 100;
 
 /// The response of `GET /_health`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -204,7 +198,7 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ("rewrites", rewrites::findings(evidence)),
         ("rollouts", rollouts(evidence)),
         ("drains", drains(evidence)),
-        ("destinations", [destinations(evidence), first_calls::findings(evidence)].concat()),
+        ("destinations", first_calls::findings(evidence)),
     ];
     let all = all.into_iter().chain(hazards::checks(evidence));
     let all = all.chain(of_events::checks(evidence)).chain(up_to_date::checks(evidence));
@@ -406,33 +400,4 @@ fn drains(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
     // The check `records` reports the others.
     let readable = ZoneDrain::all(&evidence.catalog.durable).filter(|drain| drain.unreadable.is_none());
     readable.filter_map(finding).collect()
-}
-
-/// Suggests that sidecars load destinations on demand. The suggestion is made for each large mesh, unless the mesh has a label that turns
-/// this feature on or off.
-fn destinations(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
-    let finding = |mesh: &Arc<Resource>| {
-        let (catalog, name) = (&evidence.catalog, mesh.name());
-        if mesh.label(DESTINATIONS).is_some() || evidence.mesh.as_ref().is_some_and(|wanted| wanted != name) {
-            return None;
-        }
-        let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
-        let services =
-            Some(kinds.map(|kind| catalog.list_in(kind, name).len()).iter().sum::<usize>()).filter(|all| *all >= MANY_SERVICES)?;
-        let has_all = |proxy: &&Arc<Resource>| {
-            let spec = proxy.spec.value();
-            let proxying = &spec["networking"]["transparentProxying"];
-            proxying.get("redirectPortOutbound").is_some() && proxying.get("reachableBackends").is_none()
-        };
-        let sidecars = Some(catalog.list_in(Kind::Dataplane, name).iter().filter(has_all).count()).filter(|all| *all > 0)?;
-        Some(
-            CheckFinding::new(
-                CheckStatus::Warning,
-                format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
-                format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
-            )
-            .about(FindingSubject::of(mesh)),
-        )
-    };
-    evidence.catalog.list(Kind::Mesh).iter().filter_map(finding).collect()
 }

@@ -93,7 +93,6 @@ codes! {
     SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
     NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, a guard selects no proxy, or a circuit breaker can eject nothing";
     ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";
-    Destinations "destinations" Never(ADVICE), "Sidecars of a large mesh hold all services";
     FirstCalls "first-calls" Never(ADVICE), "A workload's first call to a service would fail without the zone's control plane";
     Labels "labels" Never(ADVICE), "A label is unknown or misplaced";
     Retries "retries" Never(ADVICE), "A mesh has an earlier default MeshRetry";

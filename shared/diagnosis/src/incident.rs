@@ -313,7 +313,7 @@ fn explain_alone(
     } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
         let advice = format!(
             "Restart it; `ursactl describe proxy {instance}` shows its state. {}",
-            instances::remedy(incident, evidence)
+            instances::remedy(incident)
         );
         incident.explain(IncidentCauseKind::Instance, &format!("only the instance {instance} fails"), advice);
     } else if incident.alarm.what == AlarmKind::Slow {
@@ -321,10 +321,7 @@ fn explain_alone(
         incident.explain(
             IncidentCauseKind::Application,
             reason,
-            format!(
-                "Look at the load of the service, and at what it calls. If only one instance is slow, callers avoid it with {}",
-                instances::adaptive_round_robin(incident, evidence)
-            ),
+            "Look at the load of the service, and at what it calls. If only one instance is slow, callers avoid it with adaptive round robin",
         );
     } else if is_denied || incident.is_mostly(Reason::is_undelivered) || incident.alarm.symptoms().is_none() {
         incident.explain(IncidentCauseKind::Unknown, "no configuration change matches", why);

@@ -285,32 +285,6 @@ fn why_uses_the_rollout_version_that_reached_the_proxies() {
 }
 
 #[test]
-fn large_mesh_is_advised_to_use_on_demand_destinations() {
-    let mut mesh = mesh();
-    let advice = |mesh: &Mesh| {
-        Vec::from_iter(
-            check::of(&evidence(mesh))
-                .checks
-                .into_iter()
-                .filter(|check| check.check == "destinations"),
-        )
-    };
-    mesh.store(Kind::Mesh, "default", Labels::new(), json!({}));
-    assert_eq!(advice(&mesh), []);
-    for number in 0..98 {
-        mesh.store(Kind::MeshService, &format!("s{number}"), labels("east", &[]), json!({}));
-    }
-    assert!(advice(&mesh)[0].finding.message.contains("all 100 services"));
-    mesh.store(
-        Kind::Mesh,
-        "default",
-        [("ursa.io/destinations".into(), "all".into())].into(),
-        json!({}),
-    );
-    assert_eq!(advice(&mesh), []);
-}
-
-#[test]
 fn proxies_get_a_short_time_to_reconnect_to_a_restarted_zone() {
     use ursa_state::events::{EventReason, EventSubject, NewEvent, StoredEvent};
     let at = |second: u64| Timestamp(NOW.0 + second * 1000);

@@ -12,10 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
 use ursa_model::{
     Labels, ResourceKey,
-    kind::{
-        mesh::{PORT_PROTOCOLS, reads_port_names},
-        mesh_service::PROTOCOLS,
-    },
+    kind::{mesh::reads_port_names, mesh_service::PROTOCOLS},
     port_protocol::{PortProtocolDeclaration, TCP},
 };
 use ursa_state::StoreView;
@@ -33,8 +30,6 @@ pub(super) type PodProtocols<'a> = BTreeMap<u16, (&'static str, &'a Service)>;
 pub(super) struct UndeclaredPort {
     pub(super) mesh: String,
     pub(super) proposal: PortProtocolDeclaration,
-    /// Whether the port's name would give a protocol, and the Mesh does not say yet whether names count.
-    pub(super) awaits_mesh: bool,
 }
 
 fn labels_of_mesh<'a>(view: &'a StoreView, mesh: &str) -> Option<&'a Labels> {
@@ -126,7 +121,7 @@ pub(super) fn apply_names(
             Some(own) if labels.is_some_and(reads_port_names) && of_pods.iter().all(|other| *other == Some(own)) => {
                 named.push((port.port, own));
             }
-            own => undeclared.push(UndeclaredPort {
+            _ => undeclared.push(UndeclaredPort {
                 mesh: mesh.to_owned(),
                 proposal: PortProtocolDeclaration {
                     service: service.name_any(),
@@ -136,7 +131,6 @@ pub(super) fn apply_names(
                         .find_map(|known| *known)
                         .unwrap_or(protocol_fields(service, port).proposal()),
                 },
-                awaits_mesh: own.is_some() && labels.is_some_and(|labels| !labels.contains_key(PORT_PROTOCOLS)),
             }),
         }
     }

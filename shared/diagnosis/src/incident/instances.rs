@@ -4,11 +4,7 @@ use std::sync::Arc;
 
 use ursa_model::{
     Kind, Resource, ResourceKey, instances,
-    kind::{
-        dataplane::Dataplane,
-        mesh::{ADAPTIVE, LOAD_BALANCER, balances_adaptively},
-        mesh_service::MeshService,
-    },
+    kind::{dataplane::Dataplane, mesh_service::MeshService},
     labels,
     proxy_faults::{InboundPortFault, is_refusing},
 };
@@ -68,27 +64,14 @@ pub(super) fn culprit(incident: &TrafficIncident, service: &ServiceHealth, evide
     (is_alone && own > 0 && proxies.len() > 1).then(|| culprit.display_name().to_owned())
 }
 
-/// Names adaptive round robin, and says how to turn it on unless the incident's mesh has it.
-pub(super) fn adaptive_round_robin(incident: &TrafficIncident, evidence: &IncidentEvidence) -> String {
-    let mesh = &incident.alarm.mesh;
-    let has_it = |one: &Arc<Resource>| one.name() == mesh && balances_adaptively(&one.labels);
-    match evidence.catalog.list(Kind::Mesh).iter().any(has_it) {
-        true => "adaptive round robin, which is the default of this mesh".to_owned(),
-        false => format!("adaptive round robin: run `ursactl edit mesh {mesh}`, and set the label `{LOAD_BALANCER}: {ADAPTIVE}`"),
-    }
-}
-
 /// Says what keeps calls away from one failing instance.
-pub(super) fn remedy(incident: &TrafficIncident, evidence: &IncidentEvidence) -> String {
-    let adaptive = adaptive_round_robin(incident, evidence);
+pub(super) fn remedy(incident: &TrafficIncident) -> &'static str {
     if incident.is_mostly(Reason::is_answer) {
-        format!("After some dozens of calls, callers avoid such an instance with {adaptive}")
+        "After some dozens of calls, callers avoid such an instance with adaptive round robin"
     } else if incident.is_mostly(|reason| matches!(reason, Reason::Timeout | Reason::Abandoned)) {
-        format!(
-            "If the service has a short `streamIdleTimeout` in a MeshTimeout's `rules`, HTTP callers avoid an instance that hangs with {adaptive}"
-        )
+        "If the service has a short `streamIdleTimeout` in a MeshTimeout's `rules`, HTTP callers avoid an instance that hangs with adaptive round robin"
     } else {
-        "The `outlierDetection` of a MeshCircuitBreaker can eject it, with `maxEjectionPercent: 50`".to_owned()
+        "The `outlierDetection` of a MeshCircuitBreaker can eject it, with `maxEjectionPercent: 50`"
     }
 }
 

@@ -57,7 +57,7 @@ fn port_name_gives_the_protocol_only_in_a_mesh_that_reads_names() {
     let web = pod("web-1", true);
     let mut zone = zone(&[], vec![named("web", "http")], &[&web]);
     for (mesh, protocol, finding) in [
-        (&[][..], "tcp", "`ursa.io/port-protocols: by-name`"),
+        (&[][..], "tcp", "service web 80.service.kuma.io/protocol=http"),
         (NEW, "http", ""),
         (
             &[(PORT_PROTOCOLS, "declared")],
