@@ -91,6 +91,7 @@ async fn serve(host: &ControlPlaneProcess, config: &Config, gui: GuiFiles, servi
     host.show_pending_deletions(kds.deletions());
     host.ask_zones(kds.zone_lines());
     host.supervise_rollouts();
+    host.migrate(ControlPlaneMode::Global);
     let links = config.notifications.gui_url(&config.tls.extra_sans, config.api.address);
     alarms::start(host, config.node.id, &config.notifications, &links)?;
     let (plane, events) = (host.plane.clone(), host.events.clone());

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 use ursa_harness::client::{HttpTarget, TestHttpClient, TlsTrustRoots};
 use ursa_harness::processes::{ProcessFleet, ProcessSpec};
-use ursa_test_kit::{network, patience};
+use ursa_test_kit::{network, patience, wait};
 
 /// Resource kinds that describe the currently connected zones and proxies.
 const OBSERVED: [&str; 2] = ["ZoneInsight", "DataplaneInsight"];
@@ -34,6 +34,13 @@ async fn opens(name: &str, config: &str) {
         service.as_object_mut().unwrap().remove("modificationTime");
         service["spec"].as_object_mut().unwrap().remove("state");
     }
+    // The initial MeshRetry of that release could deliver a POST twice, so the global control plane migrates it.
+    const RETRY: &str = "MeshRetry/default/mesh-retry-all-default";
+    if name == "global" {
+        let retry = expected["resources"][RETRY].as_object_mut().unwrap();
+        retry.remove("modificationTime");
+        retry["spec"]["to"][0]["default"].as_object_mut().unwrap().remove("grpc");
+    }
     let config_file = dir.path().join(format!("{config}.yaml"));
     let settings: Value = serde_json::from_str(&std::fs::read_to_string(&config_file).unwrap()).unwrap();
     let address = |of: &str| settings[of]["address"].as_str().unwrap().parse().unwrap();
@@ -53,6 +60,13 @@ async fn opens(name: &str, config: &str) {
     let api = TestHttpClient::new(HttpTarget::Tls(address("api"), trust))
         .with_token_file(&folder.join("admin-user-token"))
         .unwrap();
+    let is_migrated = async || {
+        let retry = api.get_json("/meshes/default/meshretries/mesh-retry-all-default").await.unwrap();
+        retry["spec"]["to"][0]["default"]["http"]["retryOn"].is_array()
+    };
+    if name == "global" {
+        wait::until("the initial MeshRetry is migrated", is_migrated).await;
+    }
     let kinds = api.get_json("/_resources").await.unwrap();
     let mut found = serde_json::Map::new();
     for kind in kinds["resources"].as_array().unwrap() {

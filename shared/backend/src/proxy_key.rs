@@ -119,6 +119,13 @@ pub fn is_named(key: &ResourceKey) -> bool {
         )
 }
 
+/// Whether the newest key of a mesh lacks the label `ursa.io/private-key`, as one from 0.5 or earlier does.
+pub fn is_unlabelled(view: &StoreView, mesh: &str) -> bool {
+    let keys = ProxyTokenKey::all(view, mesh);
+    let newest = keys.iter().rfind(|key| is_named(&key.secret.key));
+    newest.is_some_and(|key| key.secret.label(PRIVATE_KEY).is_none())
+}
+
 /// Returns the label `ursa.io/private-key` for the global's next key of a mesh. Zones get that key if they get the newest one.
 pub fn next_label(view: &StoreView, mesh: &str) -> Option<&'static str> {
     match ProxyTokenKey::all(view, mesh).last().map(|newest| &newest.secret.labels) {

@@ -19,6 +19,7 @@ pub mod group;
 mod host;
 mod members;
 mod metrics;
+mod migrations;
 mod owner;
 mod pending_deletions;
 mod plane;

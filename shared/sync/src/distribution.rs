@@ -441,7 +441,7 @@ impl KdsSnapshotBuilder {
     }
 
     /// Adds to `out` the resources that depend on a changed resource in `out`. Enabling or disabling a Zone changes which of its resources
-    /// other zones see. A MeshTrust can decide whether another MeshTrust is sent.
+    /// other zones see. A MeshTrust can decide whether another MeshTrust is sent, and a signing key whether the private half of another is.
     fn add_dependants(&self, out: &mut BTreeSet<ResourceKey>, catalog: &ResourceCatalog) {
         let zones: BTreeSet<String> = out.iter().filter(|k| k.kind() == Kind::Zone).map(|k| k.name().to_owned()).collect();
         if !zones.is_empty() {
@@ -452,6 +452,17 @@ impl KdsSnapshotBuilder {
                     .filter(|r| r.label(ursa_model::labels::ORIGIN) == Some("zone"));
                 out.extend(theirs.filter(|r| r.zone().is_none_or(|z| zones.contains(z))).map(|r| r.key.clone()));
             }
+        }
+        let is_key = ursa_backend::proxy_key::is_named;
+        for mesh in BTreeSet::from_iter(out.iter().filter(|k| is_key(k)).map(|k| k.mesh().to_owned())) {
+            out.extend(
+                catalog
+                    .durable
+                    .list_in(Kind::Secret, &mesh)
+                    .map(|r| &r.key)
+                    .filter(|k| is_key(k))
+                    .cloned(),
+            );
         }
         if out.iter().any(|k| k.kind() == Kind::MeshTrust) && matches!(self.class, KdsPeerClass::ToZones { .. }) {
             out.extend(catalog.list(Kind::MeshTrust).iter().map(|r| r.key.clone()));

@@ -165,6 +165,8 @@ async fn serve(
     own_keys::start(host);
     if cluster.is_some() && !config.is_federated() {
         host.complete_meshes(site.clone());
+    } else if !config.is_federated() {
+        host.migrate(site.clone());
     }
 
     let store: Arc<dyn ChangesetProposer> = Arc::new(ToStore::new(host.plane.clone(), host.events.clone(), &mut host.registry.lock()));

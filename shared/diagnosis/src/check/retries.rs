@@ -101,6 +101,13 @@ fn updated(policy: &Value) -> Option<Value> {
     (after != before).then_some(after)
 }
 
+/// Returns the spec of a MeshRetry with the conditions of a new mesh, or `None` unless it repeats requests of every method.
+pub fn without_repeated_posts(spec: &Value) -> Option<Value> {
+    let repeats = |item: &Value| repeats_every_method(&item["default"]["http"]) || repeats_every_method(&item["default"]["grpc"]);
+    spec["to"].as_array()?.iter().find(|item| repeats(item))?;
+    updated(&json!({"spec": spec}))?.get("spec").cloned()
+}
+
 /// Quotes a word for the shell.
 pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))

@@ -57,10 +57,15 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], kuma: Option<&str>) -> Vec<CheckFi
     let newest = keys.last().copied().flatten();
     let moving = format!("{}; existing tokens stay valid", command("per-zone"));
     if newest.is_none_or(|value| value == secret::SHARED) {
-        let message = format!("In mesh {mesh}, every zone has the key of proxy tokens, so one zone can get the identities of all others");
+        let holders = if newest.is_some() {
+            "every zone has"
+        } else {
+            "Kuma's zones, and zones from before 0.8, have"
+        };
+        let message = format!("In mesh {mesh}, {holders} the key of proxy tokens, so one zone can get the identities of all others");
         return vec![match kuma {
             Some(zones) if newest.is_some() => CheckFinding::ok(format!("{message}. You have chosen that for {zones}")),
-            Some(zones) => CheckFinding::new(CheckStatus::Warning, message, format!("Upgrade {zones}. Then run {moving}")),
+            Some(zones) => CheckFinding::new(CheckStatus::Warning, message, format!("Move {zones} to Ursa. Then run {moving}")),
             None => CheckFinding::new(CheckStatus::Warning, message, format!("Run {moving}")),
         }];
     }
@@ -81,7 +86,12 @@ fn of_mesh(mesh: &str, keys: &[Option<&str>], kuma: Option<&str>) -> Vec<CheckFi
         found.push(CheckFinding::new(CheckStatus::Warning, message, format!("Run {moving}")));
     } else if keys.iter().any(|key| *key != Some(GLOBAL_ONLY)) {
         found.push(CheckFinding::new(
-            CheckStatus::Warning,
+            // Nobody has chosen to share a key without the label.
+            if keys.contains(&None) {
+                CheckStatus::Failed
+            } else {
+                CheckStatus::Warning
+            },
             format!("In mesh {mesh}, an old key of proxy tokens still lets one zone get the identities of all others"),
             format!(
                 "Replace its tokens, which `ursactl token list dataplane` shows. Then run {}",
@@ -129,7 +139,8 @@ mod tests {
                 CheckStatus::Warning,
                 "Run `ursactl token rotate-key dataplane --mesh m --per-zone`",
             ),
-            (vec![None, own], none, CheckStatus::Warning, "--finish"),
+            (vec![None, own], none, CheckStatus::Failed, "--finish"),
+            (vec![shared, own], none, CheckStatus::Warning, "--finish"),
             (vec![Some(secret::IMPORTED)], none, CheckStatus::Warning, "--per-zone"),
             (vec![own], kuma, CheckStatus::Failed, "--share-with-zones"),
             (vec![shared], kuma, CheckStatus::Ok, ""),

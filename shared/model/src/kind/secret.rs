@@ -27,8 +27,8 @@ pub fn zones(labels: &Labels) -> Option<BTreeSet<&str>> {
     Some(list.split(',').map(str::trim).collect())
 }
 
-/// Whether zones get only the public half of a signing key with these labels. A key from 0.5 or earlier lacks the label [`PRIVATE_KEY`],
-/// and is shared. An unknown value withholds the private half.
+/// Whether all zones get only the public half of a signing key with these labels. An unknown value withholds the private half. A key from
+/// 0.5 or earlier lacks the label [`PRIVATE_KEY`]: only Kuma's zones can get its private half.
 pub fn is_withheld(labels: &Labels) -> bool {
     labels.get(PRIVATE_KEY).is_some_and(|value| value != SHARED)
 }

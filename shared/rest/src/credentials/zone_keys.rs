@@ -7,7 +7,7 @@ use ursa_backend::{
     proxy_signing,
 };
 use ursa_diagnosis::check::zone_secrets::kuma_zones;
-use ursa_model::kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED, is_withheld};
+use ursa_model::kind::secret::{GLOBAL_ONLY, PRIVATE_KEY, SHARED};
 use ursa_pki::token::LEEWAY;
 use ursa_state::WriteOp;
 
@@ -60,7 +60,9 @@ pub(super) fn complete(call: &RequestContext, request: &KeyRotation, ops: &mut V
     // Kuma needs the private half of the old keys too, to accept their tokens.
     if sharing == SigningKeySharing::ShareWithZones && request.step == KeyRotationStep::Begin {
         let old = ProxyTokenKey::all(&call.catalog.durable, &request.mesh);
-        let withheld = old.iter().filter(|key| is_withheld(&key.secret.labels) && !key.is_public());
+        let withheld = old
+            .iter()
+            .filter(|key| key.secret.label(PRIVATE_KEY) != Some(SHARED) && !key.is_public());
         ops.extend(withheld.map(|key| proxy_signing::relabel(key.secret, PRIVATE_KEY, SHARED)));
     }
 }

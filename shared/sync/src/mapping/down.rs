@@ -2,6 +2,7 @@
 //! Ursa sends a zone's MeshTrust to every other zone.
 //!
 //! Invariant: the secrets that a zone gets depend on their labels and on the zone's name, never on the version or features that it announces.
+//! The one exception is an unlabelled signing key of 0.5 or earlier, which Kuma's zones get until the mesh has a key for each zone.
 
 use std::sync::Arc;
 
@@ -64,9 +65,15 @@ pub(super) fn map(
         public_key = public_half(resource)?;
         name = format!("{PUBLIC_KEY_PREFIX}{rest}");
     }
-    // The public half keeps the name, so that zones of earlier releases verify the global's tokens with it.
-    if proxy_key::is_named(&resource.key) && secret::is_withheld(&labels) {
-        public_key = public_half(resource)?;
+    // The public half keeps the name, so that zones verify the global's tokens with it.
+    if proxy_key::is_named(&resource.key) {
+        if matches!(line, ReleaseLine::Ursa(_)) || !proxy_key::is_unlabelled(&context.catalog.durable, resource.mesh()) {
+            // Zones that had the private half may still know it, which is the meaning of this value.
+            labels.entry(secret::PRIVATE_KEY.into()).or_insert_with(|| secret::IMPORTED.into());
+        }
+        if secret::is_withheld(&labels) {
+            public_key = public_half(resource)?;
+        }
     }
     // Kuma may store labels in Kubernetes, which allows no commas in them.
     if !matches!(line, ReleaseLine::Ursa(_)) {

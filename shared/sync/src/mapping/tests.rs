@@ -504,7 +504,6 @@ fn private_signing_key_is_synced_only_if_its_label_allows_it() {
         (Some("global-only"), signing.public_pem()),
         (Some("shared"), signing.public_pem()),
         (Some("shared-with-all-zones"), signing.private_pem()),
-        (None, signing.private_pem()),
     ] {
         let labels = labels_of(value.map(|value| (kinds::secret::PRIVATE_KEY, value)).as_slice());
         memory.put_with(key(Kind::Secret, "default", name), labels, spec.clone());
@@ -514,6 +513,34 @@ fn private_signing_key_is_synced_only_if_its_label_allows_it() {
             let sent: Vec<Value> = all.of_kind(Kind::Secret).map(|(_, entry)| read(entry)).collect();
             assert_eq!(sent, [json!(Secret::of(expected.as_bytes()))], "{value:?}, {class:?}");
         }
+    }
+}
+
+#[test]
+fn unlabelled_signing_key_reaches_only_kuma_zones_and_only_until_a_newer_key_is_withheld() {
+    let signing = SigningKey::generate().unwrap();
+    let (private, public) = (
+        json!(Secret::of(signing.private_pem().as_bytes())),
+        json!(Secret::of(signing.public_pem().as_bytes())),
+    );
+    let name = |serial: u8| key(Kind::Secret, "default", &format!("dataplane-token-signing-key-default-{serial}"));
+    for class in classes() {
+        let (memory, mut builder) = (global(), KdsSnapshotBuilder::new(class.clone()));
+        let mut sent = || {
+            let read = |entry: &EncodedKdsResource| wire::decode(Kind::Secret, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap().spec;
+            Vec::from_iter(builder.update(memory.catalog()).of_kind(Kind::Secret).map(|(_, entry)| read(entry)))
+        };
+        memory.put_with(name(1), labels_of(&[]), private.clone());
+        let is_ursa = matches!(
+            class,
+            KdsPeerClass::ToZones {
+                line: ReleaseLine::Ursa(_),
+                ..
+            }
+        );
+        assert_eq!(sent(), [if is_ursa { public.clone() } else { private.clone() }], "{class:?}");
+        memory.put_with(name(2), labels_of(&[(kinds::secret::PRIVATE_KEY, "global-only")]), private.clone());
+        assert_eq!(sent(), [public.clone(), public.clone()], "{class:?}");
     }
 }
 
