@@ -212,7 +212,7 @@ async fn missing(catalog: &ResourceCatalog, site: &ControlPlaneMode, options: &B
         if options.default_mesh && catalog.get(&default).is_none() {
             let mut mesh = create(site, default, serde_json::json!({}), None);
             if let WriteOp::Put(put) = &mut mesh {
-                complete_labels(&mut put.labels, None);
+                complete_labels(&mut put.labels);
             }
             ops.push(mesh);
             ops.extend(defaults::of_mesh(site, catalog, "default", &[]).await?);

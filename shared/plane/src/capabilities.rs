@@ -85,7 +85,7 @@ pub(crate) fn refused_by_zone(catalog: &ResourceCatalog, ops: &[WriteOp]) -> Opt
     labels.find_map(|capability| {
         let is_default = |put: &PutOp| {
             let mut defaults = Labels::new();
-            complete_labels(&mut defaults, None);
+            complete_labels(&mut defaults);
             view.get(&put.key).is_none() && capability.is_used(&defaults, &put.spec)
         };
         additions(ops, capability, view).find(|put| !is_default(put))?;

@@ -120,7 +120,7 @@ impl KdsPeerFeatures {
     /// The peer supports hidden zones, which open no port and are reached through the ingress of another zone (their relay). The peer can
     /// tell the relay which hidden zone a request is for, see [`ursa_model::relay`].
     pub const HIDDEN_ZONES: Self = Self(1 << 11);
-    /// The peer closes a port that cannot run its guards, see [`ursa_model::kind::mesh::closes_guards`].
+    /// The peer can close a port that cannot run its guards.
     pub const CLOSED_GUARDS: Self = Self(1 << 12);
     /// The peer can sign proxy tokens with a key of its own. Only diagnoses read this: it never decides which keys a zone gets.
     pub const OWN_TOKEN_KEYS: Self = Self(1 << 13);

@@ -1,8 +1,7 @@
 //! Puts the guards in front of a port: permissions, login, MeshJWT and external authorization. Sidecars, egresses and gateways all use [`protect`].
 //!
 //! Invariants, which `zone-cp/tests/it/{build_guards,envoy_fail_closed,envoy_open_connections}.rs` check:
-//! - A guard is either built or it refuses ([`Built`]). The one exception is a port that is not HTTP, in a Mesh whose label
-//!   `ursa.io/guards` is `open` or absent.
+//! - A guard is either built or it refuses ([`Built`]).
 //! - A guard that Envoy rejects closes what it guards (`closed.rs`).
 //! - A route never runs without its guards, even on a connection that is older than the route. So guards travel in the route
 //!   configuration. If they must be in the listener, the name of the route configuration depends on them, and a replaced listener keeps
@@ -131,9 +130,6 @@ pub(crate) fn enforce(plan: &mut ProxyConfigPlan, title: &str, guards: Vec<Built
 fn closes_connections(builder: &mut Builder<'_>, title: &str, guard: Built) -> bool {
     let (is_closed, warnings) = match guard {
         Ok(guard) => (!guard.filters.is_empty(), guard.warnings),
-        Err(Refusal::NotHttp(what)) if !builder.mesh.closes_guards => {
-            (false, vec![format!("{title} is not HTTP, so {what} checks nothing there")])
-        }
         Err(refusal) => (true, vec![format!("{title} refuses every connection: {refusal}")]),
     };
     warnings.into_iter().for_each(|warning| builder.plan.warn(warning));

@@ -29,7 +29,7 @@ use ursa_backend::validation::earlier::StoredResourceVersion;
 use ursa_model::labels::table::{self, LabelOrAnnotation};
 use ursa_model::{
     FieldViolations, Kind, ResourceOrigin,
-    kind::mesh::{ADAPTIVE, BY_NAME, GUARDS, LOAD_BALANCER, PORT_PROTOCOLS, TOKEN_BINDING, TRACE_CONVENTION},
+    kind::mesh::{DESTINATIONS, INITIAL_LABELS},
     labels, role,
 };
 
@@ -183,25 +183,19 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
 }
 
 /// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them. A new Mesh
-/// also gets the labels that protect it, as it does in the REST API. A Mesh that is replaced keeps its balancer, protocols and traces.
+/// also gets the labels that protect it, as it does in the REST API. A Mesh that is replaced keeps the labels that it omits.
 fn missing_labels(request: &Request, place: &Installation) -> Option<Patch> {
     let (kind, object): (Kind, _) = (request.kind.kind.parse().ok()?, request.object.as_ref()?);
     let put = objects::read(kind, object, place).ok()??.put;
-    let is_new_mesh = kind == Kind::Mesh && request.operation == Operation::Create && !objects::is_copy(kind, object, place);
     let mut all = object.metadata.labels.clone().unwrap_or_default();
     let count = all.len();
-    if is_new_mesh {
-        all.entry(GUARDS.to_owned()).or_insert_with(|| "closed".to_owned());
-        all.entry(TOKEN_BINDING.to_owned()).or_insert_with(|| "strict".to_owned());
-    }
-    let stored = request
-        .old_object
-        .as_ref()
-        .filter(|_| kind == Kind::Mesh && !objects::is_copy(kind, object, place));
-    for (key, initial) in [(LOAD_BALANCER, ADAPTIVE), (PORT_PROTOCOLS, BY_NAME), (TRACE_CONVENTION, "ursa")] {
-        let stored = stored.and_then(|old| old.metadata.labels.as_ref()?.get(key));
-        if let Some(value) = stored.map(String::as_str).or(is_new_mesh.then_some(initial)) {
-            all.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+    if kind == Kind::Mesh && !objects::is_copy(kind, object, place) {
+        if let Some(old) = &request.old_object {
+            table::keep_omitted(kind, old.labels(), &mut all);
+        } else if request.operation == Operation::Create {
+            for (key, initial) in INITIAL_LABELS.into_iter().filter(|(key, _)| *key != DESTINATIONS) {
+                all.entry(key.to_owned()).or_insert_with(|| initial.to_owned());
+            }
         }
     }
     for key in [labels::MESH, labels::ORIGIN] {

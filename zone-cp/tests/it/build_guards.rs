@@ -187,7 +187,7 @@ fn judge_connections(proxy: &str, setup: &GuardSetup, snapshot: &ProxySnapshot) 
     assert!(!tcp.is_empty(), "{proxy} has a TCP port");
     let is_closed = match proxy {
         // An egress asks for no token. Its permissions deny the callers of a path themselves, because all callers have a certificate.
-        "zone-egress" => setup.is_closed && setup.check.is_some(),
+        "zone-egress" => setup.check.is_some(),
         _ => setup.closes_tcp(),
     };
     for tcp in tcp {

@@ -66,7 +66,7 @@ async fn sidecar_calls_the_authorization_service_and_fails_closed() {
     it.zone.put_policy(Kind::MeshTrafficPermission, "judge", policy(&auth));
     let warnings = it.push_with_warnings().await.join("\n");
     assert!(
-        warnings.contains("does not exist, so requests get 503") && warnings.contains("inbound sql is not HTTP"),
+        warnings.contains("does not exist, so requests get 503") && warnings.contains("inbound sql refuses every connection"),
         "{warnings}"
     );
     wait_answer("the missing service closes", &it.http, "/mine", &[], |answer| answer.status == 503).await;

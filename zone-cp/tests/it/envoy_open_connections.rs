@@ -212,7 +212,6 @@ async fn nobody_gets_past_a_guard(has_old_envoys: bool) {
         none,
         GuardSetup {
             check: Some(AuthServiceSetup::Found),
-            is_closed: true,
             ..open
         },
         GuardSetup {

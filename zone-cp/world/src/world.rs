@@ -8,9 +8,7 @@ use ursa_model::{
     Kind, Resource, ResourceKey, ResourceOrigin, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{
-            DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, balances_adaptively, binds_labels, closes_guards, is_closed, traces_as_kuma,
-        },
+        mesh::{DestinationsMode, OFFLINE_ZONES, OfflineZonesMode, balances_adaptively, is_closed, traces_as_kuma},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -156,21 +154,10 @@ impl ZoneSnapshot {
             let settings = (
                 offline,
                 is_closed(&mesh.labels),
-                closes_guards(&mesh.labels),
-                binds_labels(&mesh.labels),
                 traces_as_kuma(&mesh.labels),
                 balances_adaptively(&mesh.labels),
             );
-            let settings_of = |mesh: &MeshSnapshot| {
-                (
-                    mesh.offline,
-                    mesh.is_closed,
-                    mesh.closes_guards,
-                    mesh.binds_labels,
-                    mesh.traces_as_kuma,
-                    mesh.balances_adaptively,
-                )
-            };
+            let settings_of = |mesh: &MeshSnapshot| (mesh.offline, mesh.is_closed, mesh.traces_as_kuma, mesh.balances_adaptively);
             let has_same_labels = |old: &MeshSnapshot| settings_of(old) == settings && old.is_on_demand == is_on_demand;
             let is_touched = |touched: Option<&Touched>, kind| touched.is_none_or(|touched| touched.contains_key(&kind));
             let revoked = match old.filter(|_| !is_touched(of_mesh, Kind::Secret) && !is_touched(of_none, Kind::GlobalSecret)) {
@@ -188,14 +175,7 @@ impl ZoneSnapshot {
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if settings_of(&next) != settings {
-                        (
-                            next.offline,
-                            next.is_closed,
-                            next.closes_guards,
-                            next.binds_labels,
-                            next.traces_as_kuma,
-                            next.balances_adaptively,
-                        ) = settings;
+                        (next.offline, next.is_closed, next.traces_as_kuma, next.balances_adaptively) = settings;
                         found.topics.insert(ConfigDependencyKey::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {
@@ -282,11 +262,9 @@ impl ZoneSnapshot {
         }
     }
 
-    /// Returns the labels that the token of a connected proxy lacks for a certificate of this identity, as `KEY=VALUE`. A lenient mesh
-    /// requires them only for a certificate in Kuma 2's form.
+    /// Returns the labels that the token of a connected proxy lacks for a certificate of this identity, as `KEY=VALUE`.
     pub fn lacking_tags(&self, identity: &MeshIdentity, dataplane: &Resource) -> Vec<String> {
-        let is_strict = identity.has_kuma_form() || self.mesh(dataplane.mesh()).is_some_and(|mesh| mesh.binds_labels);
-        let stream = self.stream(&ProxyId::new(dataplane.mesh(), dataplane.name())).filter(|_| is_strict);
+        let stream = self.stream(&ProxyId::new(dataplane.mesh(), dataplane.name()));
         let bound = stream.and_then(|stream| stream.new.bound_labels.as_deref());
         identity::unbound_labels(identity, &dataplane.labels, bound)
     }

@@ -256,6 +256,20 @@ pub(crate) fn failing_open(survey: &MeshCheckCache) -> Vec<(Authorization, Vec<A
     found
 }
 
+/// Returns the ports that are not HTTP, and at which a MeshTrafficPermission asks for its authorizations `own`.
+pub(super) fn unchecked_ports<'a>(policy: &ParsedPolicy, own: &[Authorization], survey: &'a MeshCheckCache) -> Vec<Port<'a>> {
+    let resource = &*policy.resource;
+    let is_exempt = |port: &Port<'_>| {
+        let stored = survey.authorizations().iter();
+        let others = stored.filter(|(other, _)| other.resource.key != resource.key && namespace(&other.resource) == namespace(resource));
+        let others = others.filter(|(other, _)| port.is_selected_by(other)).flat_map(|(_, all)| all);
+        own.iter().chain(others).any(|one| one.is_served_at(port, survey))
+    };
+    let mut ports = ports::selected_not_http(policy, survey);
+    ports.retain(|port| !is_exempt(port));
+    ports
+}
+
 /// Returns the findings about the `externalAuth` of a MeshTrafficPermission or a MeshHTTPRoute.
 pub(super) fn findings(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     let own = Authorization::all_of(resource);
@@ -265,16 +279,7 @@ pub(super) fn findings(resource: &Resource, survey: &MeshCheckCache) -> Vec<Chec
     };
     let (mut found, of_policy) = (Vec::new(), zones_of(&policy, survey));
     if resource.kind() == Kind::MeshTrafficPermission {
-        let is_exempt = |port: &Port<'_>| {
-            let stored = survey.authorizations().iter();
-            let others =
-                stored.filter(|(other, _)| other.resource.key != resource.key && namespace(&other.resource) == namespace(resource));
-            let others = others.filter(|(other, _)| port.is_selected_by(other)).flat_map(|(_, all)| all);
-            own.iter().chain(others).any(|one| one.is_served_at(port, survey))
-        };
-        let mut ports = ports::selected_not_http(&policy, survey);
-        ports.retain(|port| !is_exempt(port));
-        found.extend(survey.unguarded(&first.title, &ports));
+        found.extend(survey.unguarded(&first.title, &unchecked_ports(&policy, &own, survey)));
     }
     for one in &own {
         let (field, zones) = (format!("{}.backendRef", one.title), one.zones(&of_policy, &policy, survey));

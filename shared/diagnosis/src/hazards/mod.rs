@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use ursa_model::{Kind, Resource, kind::mesh::closes_guards};
+use ursa_model::{Kind, Resource};
 use ursa_policy::{ParsedPolicy, policy::GUARD_KINDS, select::is_shadow};
 
 use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
 mod access;
 mod authorization;
+mod closing;
 mod effect;
 mod ejection;
 mod identities;
@@ -27,6 +28,7 @@ mod survey;
 mod tests;
 
 pub(crate) use authorization::{Authorization, Outcome, failing_open};
+pub use closing::{ClosingPort, READ_KINDS, closing_ports};
 pub use identities::of_changes;
 pub(crate) use plain_text::FOR_OUTSIDE;
 pub use plain_text::{LOCKED, UNLOCKED};
@@ -34,7 +36,7 @@ pub(crate) use ports::{Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
 pub use survey::MeshCheckCache;
 
-/// Maximum number of findings about the write of a Mesh.
+/// Maximum number of findings about one resource.
 const MAX_FINDINGS: usize = 20;
 /// The kinds that can have a guard.
 const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::MeshHTTPRoute];
@@ -75,31 +77,10 @@ fn harm_of(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
         Kind::MeshPassthrough => policy().map(|policy| passthrough::of_policy(&policy, survey)),
         Kind::MeshTLS => policy().map(|policy| plain_text::of_permissive(&policy, survey)),
         Kind::MeshIdentity => Some(Vec::from_iter(identities::shared_ids(resource, survey))),
-        Kind::Mesh => Some(
-            of_mesh(resource, survey)
-                .into_iter()
-                .chain(passthrough::of_mesh(resource, survey))
-                .collect(),
-        ),
+        Kind::Mesh => Some(Vec::from_iter(passthrough::of_mesh(resource, survey))),
         _ => None,
     };
     found.unwrap_or_default()
-}
-
-/// Returns the ports that a write of the Mesh closes or opens, by changing its label `ursa.io/guards`.
-fn of_mesh(mesh: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
-    let is_closed = closes_guards(&mesh.labels);
-    if is_closed == survey.closes_guards {
-        return Vec::new();
-    }
-    let mut after = MeshCheckCache::new(&survey.catalog, mesh.name());
-    after.closes_guards = is_closed;
-    let stored: Vec<Arc<Resource>> = GUARDS.into_iter().flat_map(|kind| survey.list(kind)).collect();
-    let changed = stored.iter().flat_map(|guard| {
-        let before = titled(guard, survey);
-        titled(guard, &after).into_iter().filter(move |finding| !before.contains(finding))
-    });
-    changed.take(MAX_FINDINGS).collect()
 }
 
 /// Returns the harmful findings about a stored resource, each with the resource's name.

@@ -1,5 +1,5 @@
 //! Finds the ports that a guard selects but cannot protect, because they are not HTTP. A guard is a MeshJWT, an `externalAuth`, or the denial of
-//! a path or method. Such a port refuses every connection if the Mesh has the label `ursa.io/guards: closed`, and passes connections unchecked otherwise.
+//! a path or method. Such a port refuses every connection, unless its zone runs Kuma or 0.7.
 //! Source of the proxies' behaviour: `zone-cp/envoy/src/guard.rs`.
 
 use std::{cell::OnceCell, collections::BTreeSet};
@@ -10,7 +10,6 @@ use ursa_model::{
     Kind, Resource,
     kind::{
         dataplane::{Dataplane, DataplaneInbound, ListenerType, NO_SERVICE_PORT},
-        mesh::GUARDS,
         mesh_external_service::EGRESS_ZONE,
         mesh_gateway::GatewayProtocol,
         mesh_jwt::JwtConf,
@@ -143,31 +142,46 @@ pub(super) fn selected_not_http<'a>(policy: &ParsedPolicy, survey: &'a MeshCheck
 
 /// Returns the finding for the ports at which a MeshJWT cannot check tokens.
 pub(super) fn without_token_check(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Option<CheckFinding> {
+    survey.unguarded("spec.rules", &unchecked_by_jwt(policy, survey)?)
+}
+
+/// Returns whether a rule of a MeshJWT switches the check of tokens on or off.
+pub(super) fn has_providers(conf: &Value) -> Option<bool> {
+    Some(!conf.get("providers")?.as_array()?.is_empty())
+}
+
+/// Returns the ports at which a MeshJWT cannot check tokens, or `None` if it asks for no token.
+pub(super) fn unchecked_by_jwt<'a>(policy: &ParsedPolicy, survey: &'a MeshCheckCache) -> Option<Vec<Port<'a>>> {
     let mut confs = policy.rules.iter().filter_map(|rule| JwtConf::deserialize(&*rule.conf).ok());
     confs.find(checks_tokens)?;
     let mut ports = selected_not_http(policy, survey);
     ports.retain(Port::takes_tokens);
     if !ports.is_empty() {
-        let has_providers = |conf: &Value| Some(!conf.get("providers")?.as_array()?.is_empty());
         let is_off = survey.switched_off(policy, has_providers);
         ports.retain(|port| !is_off(port));
     }
-    survey.unguarded("spec.rules", &ports)
+    Some(ports)
 }
 
 /// Returns the finding for the ports at which a MeshTrafficPermission cannot deny a path or method to callers without a certificate.
 pub(super) fn without_denial(policy: &ParsedPolicy, survey: &MeshCheckCache) -> Option<CheckFinding> {
+    let ports = unchecked_by_denial(policy, survey)?;
+    survey.unguarded("spec.rules, which denies a path or method to every caller,", &ports)
+}
+
+/// Returns the ports of [`without_denial`], or `None` if the permission has no such denial.
+pub(super) fn unchecked_by_denial<'a>(policy: &ParsedPolicy, survey: &'a MeshCheckCache) -> Option<Vec<Port<'a>>> {
     PermissionLists::denials_of_policy(policy).denials_of_everybody().denials().next()?;
     let modes = AccessPolicies::new(survey, &[Kind::MeshTLS], None);
     let mut ports = selected_not_http(policy, survey);
     ports.retain(|port| port.lacks_identity(survey) || matches!(port.entrance, Entrance::Inbound(_)) && modes.is_permissive(port));
-    survey.unguarded("spec.rules, which denies a path or method to every caller,", &ports)
+    Some(ports)
 }
 
 impl MeshCheckCache {
-    /// Whether a port refuses every connection if it cannot run a guard. Kuma and earlier versions of Ursa ignore the Mesh's label.
+    /// Whether a port refuses every connection if it cannot run a guard.
     pub(crate) fn closes(&self, port: &Port<'_>) -> bool {
-        self.closes_guards && port.proxy.resource.zone().is_none_or(|zone| !self.older_zones().contains(zone))
+        port.proxy.resource.zone().is_none_or(|zone| !self.open_zones().contains(zone))
     }
 
     /// Returns the finding for ports that `guard` selects and that are not HTTP. If some of them stay open, it names only those. Returns `None`
@@ -191,14 +205,10 @@ impl MeshCheckCache {
                 advice,
             ));
         }
-        let way = match self.closes_guards {
-            true => format!("upgrade their zone, which ignores the Mesh's label `{GUARDS}`"),
-            false => format!("run `ursactl edit mesh {}` and add the label `{GUARDS}: closed`", self.mesh),
-        };
         Some(CheckFinding::new(
             CheckStatus::Failed,
             format!("{cause}, so {pass} connections pass unchecked"),
-            format!("{advice}. To make such ports refuse connections, {way}"),
+            format!("{advice}. To make such ports refuse connections, upgrade their zone"),
         ))
     }
 }

@@ -11,10 +11,11 @@ use serde_json::Value;
 use ursa_model::{
     Kind, Resource, ResourceKey, ResourceOrigin, ResourceSpec,
     kind::{
-        common::TargetKind, dataplane::Dataplane, mesh::closes_guards, mesh_external_service::MeshExternalService,
+        common::TargetKind, dataplane::Dataplane, mesh::has_open_guards_in_0_7, mesh_external_service::MeshExternalService,
         mesh_gateway::MeshGateway, mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, zone_insight::ZoneInsight,
     },
     labels,
+    release::UrsaRelease,
 };
 use ursa_policy::{
     DestinationIndex, ParsedPolicy, ParsedResource,
@@ -33,9 +34,7 @@ type ServicesKey = (Kind, Option<String>, String);
 pub struct MeshCheckCache {
     pub(super) catalog: ResourceCatalog,
     pub(super) mesh: String,
-    /// Whether a port refuses every connection if its guard cannot be built.
-    pub(crate) closes_guards: bool,
-    older_zones: OnceCell<BTreeSet<String>>,
+    open_zones: OnceCell<BTreeSet<String>>,
     proxies: OnceCell<Proxies>,
     gateways: OnceCell<Vec<(ParsedPolicy, MeshGateway)>>,
     external_services: OnceCell<Vec<Arc<ParsedResource<MeshExternalService>>>>,
@@ -78,12 +77,10 @@ impl Proxy {
 impl MeshCheckCache {
     /// Creates an empty survey of a mesh.
     pub fn new(catalog: &ResourceCatalog, mesh: &str) -> Self {
-        let itself = ResourceKey::mesh_itself(mesh).ok().and_then(|key| catalog.get(&key));
         Self {
             catalog: catalog.clone(),
             mesh: mesh.to_owned(),
-            closes_guards: itself.is_some_and(|mesh| closes_guards(&mesh.labels)),
-            older_zones: OnceCell::new(),
+            open_zones: OnceCell::new(),
             proxies: OnceCell::new(),
             gateways: OnceCell::new(),
             external_services: OnceCell::new(),
@@ -98,12 +95,20 @@ impl MeshCheckCache {
         self.catalog.list_in(kind, &self.mesh)
     }
 
-    /// Returns the zones that are not known to follow the Mesh label `ursa.io/guards`. A zone control plane knows of none.
-    pub(super) fn older_zones(&self) -> &BTreeSet<String> {
-        self.older_zones.get_or_init(|| {
+    /// Whether a zone of 0.7 lets connections pass at a port of this mesh that cannot run its guards.
+    pub(super) fn is_open_in_0_7(&self) -> bool {
+        let itself = ResourceKey::mesh_itself(&self.mesh).ok().and_then(|key| self.catalog.get(&key));
+        itself.is_some_and(|mesh| has_open_guards_in_0_7(&mesh.labels))
+    }
+
+    /// Returns the zones in which a port lets connections pass if it cannot run its guards. A zone control plane knows of none.
+    pub(super) fn open_zones(&self) -> &BTreeSet<String> {
+        self.open_zones.get_or_init(|| {
+            let closes =
+                |zone: ZoneInsight| zone.ursa_closed_guards && !(zone.release() == Some(UrsaRelease::V0_7) && self.is_open_in_0_7());
             let insights = self.catalog.list_in(Kind::ZoneInsight, "").into_iter();
-            let older = insights.filter(|zone| !zone.spec::<ZoneInsight>().is_ok_and(|insight| insight.ursa_closed_guards));
-            older.map(|zone| zone.name().to_owned()).collect()
+            let open = insights.filter(|zone| !zone.spec::<ZoneInsight>().is_ok_and(closes));
+            open.map(|zone| zone.name().to_owned()).collect()
         })
     }
 

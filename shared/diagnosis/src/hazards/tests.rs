@@ -131,6 +131,49 @@ fn tcp_port_in_an_older_zone_is_never_reported_as_closed() {
 }
 
 #[test]
+fn tcp_port_in_a_zone_of_0_7_is_closed_only_by_the_label_of_its_mesh() {
+    let of_0_7 = json!([{"version": {"kumaCp": {"version": "3.0.0-preview.ursa.0.7.0"}}}]);
+    for (labels, effect) in [(CLOSED, "refuses every connection"), (&[], "pass unchecked")] {
+        let mut mesh = mesh(labels);
+        tcp_backend(&mesh);
+        mesh.observe(
+            Kind::ZoneInsight,
+            "east",
+            Labels::new(),
+            json!({"subscriptions": of_0_7, "ursaProgress": {}, "ursaClosedGuards": true}),
+        );
+        one(
+            &write(&mut mesh, Kind::MeshJWT, "guard", Labels::new(), of_workload("backend", tokens())),
+            &[effect],
+        );
+        assert_eq!(closing_ports(&mesh.catalog()).len(), usize::from(labels.is_empty()));
+    }
+}
+
+#[test]
+fn closing_port_comes_with_the_command_that_keeps_it_open() {
+    let commands = |mesh: &Mesh| Vec::from_iter(closing_ports(&mesh.catalog()).into_iter().map(|port| port.command));
+    let mut mesh = mesh(&[("ursa.io/guards", "open")]);
+    tcp_backend(&mesh);
+    write(&mut mesh, Kind::MeshJWT, "guard", Labels::new(), of_workload("backend", tokens()));
+    let [command] = commands(&mesh).try_into().unwrap();
+    let offered: Value = serde_json::from_str(command.split('\'').nth(1).unwrap()).unwrap();
+    assert_eq!(offered["spec"]["targetRef"]["sectionName"], "http");
+    write(&mut mesh, Kind::MeshJWT, "offered", Labels::new(), offered["spec"].clone());
+    none(&commands(&mesh));
+
+    add_opa(&mut mesh, "east", "");
+    write(
+        &mut mesh,
+        Kind::MeshTrafficPermission,
+        "asks",
+        Labels::new(),
+        of_workload("backend", asks(&[])),
+    );
+    one(&commands(&mesh), &["ursactl edit meshtrafficpermission asks --mesh default"]);
+}
+
+#[test]
 fn path_denial_on_a_tcp_port_is_reported_without_mtls() {
     let mut mesh = mesh(&[]);
     tcp_backend(&mesh);
@@ -148,15 +191,18 @@ fn path_denial_on_a_tcp_port_is_reported_without_mtls() {
         Labels::new(),
         of_workload("backend", json!({"mode": "Permissive"})),
     );
-    let open = ["Failed: ", "cannot check port 8080 (http) of backend in east", "pass unchecked"];
+    let closed = [
+        "Warning: ",
+        "cannot check port 8080 (http) of backend in east",
+        "refuses every connection",
+    ];
     one(
         &write(&mut mesh, Kind::MeshTrafficPermission, "guard", Labels::new(), denial),
-        &open,
+        &closed,
     );
     mesh.delete(Kind::MeshTLS, "plain");
     mesh.delete(Kind::MeshIdentity, "identity");
-    one(&checked(&mesh, "guards"), &open);
-    mesh.store(Kind::Mesh, "default", plain(CLOSED), json!({}));
+    one(&checked(&mesh, "guards"), &closed);
     let found = why(&mesh, "backend");
     assert!(
         found
@@ -167,7 +213,7 @@ fn path_denial_on_a_tcp_port_is_reported_without_mtls() {
 }
 
 #[test]
-fn http_guard_on_a_tcp_port_is_reported_in_open_and_closed_meshes() {
+fn http_guard_on_a_tcp_port_is_reported_as_closed_in_a_mesh_without_labels() {
     for (kind, conf) in [(Kind::MeshJWT, tokens()), (Kind::MeshTrafficPermission, asks(&[]))] {
         let mut mesh = mesh(&[]);
         add_opa(&mut mesh, "east", "");
@@ -175,17 +221,8 @@ fn http_guard_on_a_tcp_port_is_reported_in_open_and_closed_meshes() {
         none(&write(&mut mesh, kind, "guard", Labels::new(), spec.clone()));
         tcp_backend(&mesh);
         let port = "cannot check port 8080 (http) of backend in east, which is not HTTP";
-        let open = [port, "pass unchecked", "`ursactl edit mesh default`", "`ursa.io/guards: closed`"];
-        one(&write(&mut mesh, kind, "guard", Labels::new(), spec.clone()), &open);
-        one(
-            &checked(&mesh, "guards"),
-            &[&open[..], &["Failed: ", "guard of mesh default"]].concat(),
-        );
-        one(&why(&mesh, "backend"), &[&open[..], &["Warning: ", "guard"]].concat());
-
         let closed = [port, "refuses every connection", "sectionName"];
-        one(&write(&mut mesh, Kind::Mesh, "default", plain(CLOSED), json!({})), &closed);
-        none(&write(&mut mesh, Kind::Mesh, "default", plain(CLOSED), json!({})));
+        one(&write(&mut mesh, kind, "guard", Labels::new(), spec.clone()), &closed);
         one(&checked(&mesh, "guards"), &[&closed[..], &["Warning: "]].concat());
         one(&why(&mesh, "backend"), &[&closed[..], &["Failed: "]].concat());
         // In west, the port is HTTP. The call passes its guard, unless that must ask `opa`, which has no proxy.

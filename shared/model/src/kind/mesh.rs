@@ -17,9 +17,9 @@ pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
 pub const DESTINATIONS: &str = "ursa.io/destinations";
 /// Label of a Mesh: `open`, the default, or `closed`. See [`is_closed`].
 pub const OUTBOUND: &str = "ursa.io/outbound";
-/// Label of a Mesh: `closed`, which a new Mesh gets, or `open`. See [`closes_guards`].
+/// Label of a Mesh, always `closed`. Only a zone of 0.7 reads it: see [`has_open_guards_in_0_7`].
 pub const GUARDS: &str = "ursa.io/guards";
-/// Label of a Mesh: `strict`, which a new Mesh gets, or `lenient`. See [`binds_labels`].
+/// Label of a Mesh, always `strict`. Only a zone of 0.7 reads it. Without it, that zone lets a proxy choose the labels of its SPIFFE ID.
 pub const TOKEN_BINDING: &str = "ursa.io/token-binding";
 /// Label of a Mesh: `declared`, the default, or `services`. See [`serves_declared_ports`].
 pub const POD_PORTS: &str = "ursa.io/pod-ports";
@@ -43,25 +43,17 @@ pub const INITIAL_LABELS: [(&str, &str); 6] = [
     (TRACE_CONVENTION, "ursa"),
 ];
 
-/// Adds the [`INITIAL_LABELS`] to a Mesh that is written without them. A Mesh that exists keeps its `stored` values instead.
-pub fn complete_labels(labels: &mut Labels, stored: Option<&Labels>) {
+/// Adds the [`INITIAL_LABELS`] to a new Mesh that is written without them.
+pub fn complete_labels(labels: &mut Labels) {
     for (key, initial) in INITIAL_LABELS {
-        if let Some(value) = stored.map_or(Some(initial), |stored| stored.get(key).map(String::as_str)) {
-            labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
-        }
+        labels.entry(key.to_owned()).or_insert_with(|| initial.to_owned());
     }
 }
 
-/// Whether a port that is not HTTP refuses every connection if a policy asks it to check requests, as a MeshJWT does. Otherwise the
-/// connections pass unchecked. A Mesh without the label [`GUARDS`] is open. An unknown value counts as `closed`.
-pub fn closes_guards(labels: &Labels) -> bool {
-    labels.get(GUARDS).is_some_and(|value| value != "open")
-}
-
-/// Whether a proxy's token must name each label that the proxy's SPIFFE ID depends on. Otherwise it must name only the workload. A Mesh
-/// without the label [`TOKEN_BINDING`] is lenient. An unknown value counts as `strict`.
-pub fn binds_labels(labels: &Labels) -> bool {
-    labels.get(TOKEN_BINDING).is_some_and(|value| value != "lenient")
+/// Whether a zone of 0.7 lets connections pass unchecked at a port that is not HTTP, although a policy asks the port to check requests.
+/// A later zone refuses them, whatever the labels of the Mesh are.
+pub fn has_open_guards_in_0_7(labels: &Labels) -> bool {
+    labels.get(GUARDS).is_none_or(|value| value == "open")
 }
 
 /// Whether a Pod's sidecar takes mutual TLS at the declared ports that no Service leads to. An unknown value of the label [`POD_PORTS`]

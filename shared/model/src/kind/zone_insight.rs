@@ -36,7 +36,7 @@ pub struct ZoneInsight {
     /// proxy must tell the relay which hidden zone it calls. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_hidden_zones: bool,
-    /// Whether the zone follows the Mesh label `ursa.io/guards`. An Ursa extension.
+    /// Whether the zone can close a port that cannot run its guards. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_closed_guards: bool,
     /// Whether the zone can sign proxy tokens with a key of its own. An Ursa extension.

@@ -46,7 +46,7 @@ pub enum LabelWriteRule {
     Strict,
     /// An unknown value is a [`LabelMistakeSeverity::Defect`].
     Defect,
-    /// The stored value stays if a write by the REST API omits the label.
+    /// The stored value stays if a write omits the label. Of Kubernetes' objects, that holds only for a Mesh.
     Stays,
     /// A write that removes the label gets a warning, unless the label had the first of its values.
     WarnsIfRemoved,
@@ -290,19 +290,22 @@ fn alternatives(words: &[&str]) -> String {
 }
 
 /// Copies the `stored` labels that [stay](LabelWriteRule::Stays) on this very kind into a write that omits them, and returns their keys. The labels of
-/// a resource's owner have their own rule.
+/// a resource's owner have their own rule. A label with only one valid value gets that value.
 pub fn keep_omitted(kind: Kind, stored: &Labels, written: &mut Labels) -> Vec<&'static str> {
     let mut kept = Vec::new();
-    for key in all()
-        .iter()
-        .filter(|key| key.has(LabelWriteRule::Stays) && key.on.contains(&kind.name()))
-    {
+    for key in all().iter().filter(|key| stays(kind, key.name)) {
         if let Some(value) = stored.get(key.name).filter(|_| !written.contains_key(key.name)) {
-            written.insert(key.name.to_owned(), value.clone());
+            let value = if let [only] = key.values[..] { only } else { value.as_str() };
+            written.insert(key.name.to_owned(), value.to_owned());
             kept.push(key.name);
         }
     }
     kept
+}
+
+/// Whether a label [stays](LabelWriteRule::Stays) on a resource of this very kind.
+pub fn stays(kind: Kind, key: &str) -> bool {
+    find(key).is_some_and(|key| key.has(LabelWriteRule::Stays) && key.on.contains(&kind.name()))
 }
 
 /// Returns a warning for each restriction in the `stored` labels that the `written` ones omit.

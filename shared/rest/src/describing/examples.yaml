@@ -47,7 +47,7 @@ spec:
 ---
 type: Mesh
 name: default
-labels: {ursa.io/guards: closed}
+labels: {ursa.io/destinations: on-demand}
 ---
 type: MeshAccessLog
 mesh: default

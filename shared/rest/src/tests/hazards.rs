@@ -43,7 +43,7 @@ async fn guard_on_a_tcp_port_warns_at_global_and_zone() {
         "/meshes/default/meshjwts/a",
         json!({"rules": [{"default": {"providers": [provider]}}]}),
     );
-    // The global's Mesh is new, so it is closed. The zone's Mesh has no label.
+    // The global's Mesh is new. The zone's Mesh has no label, which changes nothing.
     for (server, origin, told, verdict) in [
         (
             global,
@@ -54,8 +54,8 @@ async fn guard_on_a_tcp_port_warns_at_global_and_zone() {
         (
             zone,
             "zone",
-            "port 5432 of db, which is not HTTP, so it lets connections pass unchecked",
-            "failed",
+            "port 5432 of db, which is not HTTP, so it refuses every connection",
+            "warning",
         ),
     ] {
         let mut policy = document(Kind::MeshJWT, "a", spec.clone());

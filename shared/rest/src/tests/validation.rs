@@ -47,7 +47,8 @@ async fn mistaken_label_is_refused_if_it_loses_a_protection_and_gets_a_warning_o
         (&mesh, "ursa.io/destination", "all", 200, "the label ursa.io/destinations?"),
         (&mesh, "example.com/outbound", "closed", 200, "{}"),
         (&mesh, "ursa.io/outbound", "closed", 200, "{}"),
-        (&mesh, "team", "a", 200, "removes the label ursa.io/outbound: closed"),
+        (&mesh, "ursa.io/guards", "open", 400, "must be closed"),
+        (&mesh, "ursa.io/token-binding", "lenient", 400, "must be strict"),
     ] {
         let mut document = document.clone();
         document["labels"] = json!({key: value});
@@ -182,4 +183,21 @@ async fn converted_files_are_refused_once_the_mesh_has_new_ids() {
 
     server.delete("/meshes/default/meshidentities/kuma-2").await.is(200);
     assert!(identity("kuma-2", json!({}), of_kuma).await.is(400).text().contains("Kuma's CA"));
+}
+
+#[tokio::test]
+async fn mesh_keeps_its_restrictions_until_a_write_names_another_value() {
+    let (server, path) = (Server::global().await, "/meshes/default");
+    let write = async |labels: Value| {
+        server
+            .put(path, json!({"type": "Mesh", "name": "default", "labels": labels}))
+            .await
+            .is(200);
+        let stored = server.get(path).await.json();
+        ["ursa.io/outbound", "ursa.io/pod-ports"].map(|key| stored["labels"][key].clone())
+    };
+    let closed = write(json!({"ursa.io/outbound": "closed", "ursa.io/pod-ports": "services"})).await;
+    assert_eq!(closed, ["closed", "services"]);
+    assert_eq!(write(json!({"team": "a"})).await, closed);
+    assert_eq!(write(json!({"ursa.io/outbound": "open"})).await, ["open", "services"]);
 }

@@ -125,7 +125,7 @@ fn about_excluded_zones(resource: &Resource, catalog: &ResourceCatalog) -> Vec<S
         .collect()
 }
 
-/// Warns if a policy authorizes individual HTTP requests while some zones run Kuma or an older Ursa. Those zones lack this feature, so they
+/// Warns if a policy authorizes individual HTTP requests while some zones run Kuma. Those zones lack this feature, so they
 /// get a stricter form of the policy.
 fn about_older_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<String> {
     let effect = match resource.kind() {

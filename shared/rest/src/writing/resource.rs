@@ -222,7 +222,7 @@ pub(super) async fn plan_put(
     if let Some(stored) = &existing {
         labels::table::keep_omitted(kind, &stored.labels, &mut labels);
     } else if kind == Kind::Mesh {
-        complete_labels(&mut labels, None);
+        complete_labels(&mut labels);
     }
     let mut spec = document.spec.clone();
     if let Some(stored) = existing.as_deref().filter(|_| kind == Kind::MeshService) {

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kube::core::{Selector, SelectorExt};
+use ursa_model::kind::mesh::{BY_NAME, GUARDS, OUTBOUND, POD_PORTS, PORT_PROTOCOLS, TOKEN_BINDING};
 
 use super::*;
 use crate::inject::{DISABLED, INJECTION};
@@ -208,8 +209,20 @@ fn only_a_new_mesh_gets_the_label_that_closes_its_guards() {
         json!(missing_labels(&request, &objects::tests::place()))[0]["value"][GUARDS].clone()
     };
     assert_eq!(guards("CREATE", json!({})), "closed");
-    assert_eq!(guards("CREATE", json!({GUARDS: "open"})), "open");
     assert_eq!(guards("UPDATE", json!({})), Value::Null);
+}
+
+#[test]
+fn mesh_keeps_its_restrictions_when_it_is_replaced() {
+    let replaced = |old: &Value, labels: Value| {
+        let mesh = |labels: &Value| json!({"metadata": {"name": "a", "labels": labels}});
+        let request = request(json!({"kind": {"kind": "Mesh"}, "operation": "UPDATE", "object": mesh(&labels), "oldObject": mesh(old)}));
+        let patch = json!(missing_labels(&request, &objects::tests::place()));
+        [OUTBOUND, POD_PORTS, GUARDS, TOKEN_BINDING].map(|key| patch[0]["value"][key].clone())
+    };
+    let old = json!({OUTBOUND: "closed", POD_PORTS: "services", GUARDS: "closed", TOKEN_BINDING: "lenient"});
+    assert_eq!(replaced(&old, json!({})), ["closed", "services", "closed", "strict"]);
+    assert_eq!(replaced(&old, json!({OUTBOUND: "open"})), ["open", "services", "closed", "strict"]);
 }
 
 #[test]

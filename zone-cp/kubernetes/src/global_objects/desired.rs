@@ -10,7 +10,6 @@ use ursa_model::{
     hash::hashed,
     kind::{
         SpecEncoding,
-        mesh::INITIAL_LABELS,
         rollout::{RolloutGate, can_change},
     },
     labels, ownership,
@@ -129,8 +128,8 @@ impl Desired {
     /// Whether a resource has the object's content.
     pub(super) fn equals(&self, labels: &Labels, spec: &Value) -> bool {
         let mut labels = chosen(labels);
-        // Ignore these labels unless the object sets them, because the global control plane adds them to a Mesh.
-        labels.retain(|key, _| INITIAL_LABELS.iter().all(|(initial, _)| key != initial) || self.labels.contains_key(key));
+        // Ignore these labels unless the object sets them, because the global control plane adds them to a Mesh, or keeps them.
+        labels.retain(|key, _| !ursa_model::labels::table::stays(Kind::Mesh, key) || self.labels.contains_key(key));
         *spec == self.spec && labels == self.labels
     }
 

@@ -49,11 +49,7 @@ pub(super) fn authenticate(
         ..MeshSnapshot::default()
     };
     let claims = tokens.authenticate(Some(&mesh), proxy, &dataplane, token, now)?;
-    if let Some(chosen) = mesh
-        .identities_of(&dataplane)
-        .first()
-        .filter(|chosen| chosen.spec.has_kuma_form() || binding::is_strict(view, &proxy.mesh))
-    {
+    if let Some(chosen) = mesh.identities_of(&dataplane).first() {
         let bound = binding::bound_labels(&claims, &registered.labels, registrar.in_pods);
         let tags = identity::unbound_labels(&chosen.spec, &registered.labels, bound.as_deref());
         if !tags.is_empty() {

@@ -300,7 +300,7 @@ impl AdsServer {
             let refuse = |denied: ProxyAuthError| Status::unauthenticated(admission::explain(&denied, &registered));
             let claims = admission::authenticate(&view, &self.registrar, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
             if new.given.is_none() {
-                binding::check_stored_role(&view, &claims, &registered, self.registrar.in_pods).map_err(refuse)?;
+                binding::check_stored_role(&claims, &registered, self.registrar.in_pods).map_err(refuse)?;
             }
             // Without the id, a revocation would miss the proxy's certificates.
             let id = token.map(without_scheme).and_then(TokenSummary::of).map(|token| token.id);

@@ -4,16 +4,13 @@
 
 use ursa_diagnosis::{CheckFinding, CheckStatus, listed};
 use ursa_model::{
-    Labels, ResourceKey,
-    kind::mesh::{TOKEN_BINDING, binds_labels},
-    labels::{DISPLAY_NAME, K8S_NAMESPACE, K8S_PREFIX, K8S_SERVICE_ACCOUNT, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
+    Labels,
+    labels::{DISPLAY_NAME, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
     relay::TUNNELS,
 };
 use ursa_pki::token::DataplaneClaims;
-use ursa_policy::identity::deciding_labels;
-use ursa_state::StoreView;
 use ursa_zone_world::{
-    identity::{unbound_labels, uses_workload},
+    identity::unbound_labels,
     phase::{BY_PROXY, LIFECYCLE},
     proxy::ProxyId,
     world::{MeshSnapshot, ZoneSnapshot},
@@ -23,11 +20,6 @@ use super::{
     auth::{self, ProxyAuthError},
     registrar::RegisteredDataplane,
 };
-
-/// Whether the tokens of a mesh must name each label that a SPIFFE ID depends on.
-pub(super) fn is_strict(view: &StoreView, mesh: &str) -> bool {
-    ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some_and(|mesh| binds_labels(&mesh.labels)))
-}
 
 fn is_written_by_proxy(labels: &Labels) -> bool {
     labels.get(LIFECYCLE).is_some_and(|by| by == BY_PROXY)
@@ -51,17 +43,9 @@ pub(super) fn bound_labels(claims: &DataplaneClaims, labels: &Labels, in_pods: b
     Some(bound.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
 }
 
-/// Checks the token of a proxy that sends no Dataplane, and would inherit the role of the stored one. A lenient mesh trusts a Dataplane
-/// that a user wrote.
-pub(super) fn check_stored_role(
-    view: &StoreView,
-    claims: &DataplaneClaims,
-    stored: &RegisteredDataplane,
-    in_pods: bool,
-) -> Result<(), ProxyAuthError> {
-    if !is_written_by_proxy(&stored.labels) && !is_strict(view, &stored.proxy.mesh) {
-        Ok(())
-    } else if stored.labels.contains_key(LISTENER_ZONE_EGRESS) && !auth::may_be_egress(claims) {
+/// Checks the token of a proxy that sends no Dataplane, and would inherit the role of the stored one.
+pub(super) fn check_stored_role(claims: &DataplaneClaims, stored: &RegisteredDataplane, in_pods: bool) -> Result<(), ProxyAuthError> {
+    if stored.labels.contains_key(LISTENER_ZONE_EGRESS) && !auth::may_be_egress(claims) {
         Err(ProxyAuthError::NoZoneProxy(LISTENER_ZONE_EGRESS))
     } else if stored.labels.contains_key(TUNNELS) && !auth::may_carry_tunnels(claims, in_pods) {
         Err(ProxyAuthError::NoZoneProxy(LISTENER_ZONE_INGRESS))
@@ -94,32 +78,15 @@ fn lacking(world: &ZoneSnapshot, mesh: &MeshSnapshot) -> Vec<String> {
     found
 }
 
-/// Whether an identity of the mesh reads a label that a proxy can set, and that a lenient mesh does not check.
-fn reads_free_labels(mesh: &MeshSnapshot) -> bool {
-    mesh.identities.iter().any(|identity| {
-        let is_checked = |key: &String| key.starts_with(K8S_PREFIX) || (key == WORKLOAD && uses_workload(&identity.spec));
-        !identity.spec.has_kuma_form() && !deciding_labels(&identity.spec, &Labels::new()).iter().all(is_checked)
-    })
-}
-
-/// Returns a finding for each mesh in which a proxy can become more than its token names, or in which a token names too little.
+/// Returns a finding for each mesh in which the token of a connected proxy names too little.
 pub fn findings(world: &ZoneSnapshot) -> Vec<CheckFinding> {
     let mut found = Vec::new();
     for mesh in world.meshes.values() {
         let (name, proxies) = (&mesh.mesh, listed(lacking(world, mesh)));
-        let replace = format!("Give these proxies new tokens from `ursactl token dataplane`, and restart them: {proxies}");
-        if mesh.binds_labels && !proxies.is_empty() {
+        if !proxies.is_empty() {
             let message = format!("Proxies of mesh {name} get no new certificate and cannot reconnect: their tokens name too few labels");
-            found.push(CheckFinding::new(CheckStatus::Failed, message, replace).about(ursa_diagnosis::FindingSubject::mesh(name)));
-        } else if !mesh.binds_labels && (!proxies.is_empty() || reads_free_labels(mesh)) {
-            let message = format!("A proxy of mesh {name} can get a SPIFFE ID or a role that its token does not name");
-            let first = if proxies.is_empty() {
-                String::new()
-            } else {
-                format!("{replace}. ")
-            };
-            let advice = format!("{first}When no zone lists such proxies, add the label `{TOKEN_BINDING}: strict` to the Mesh");
-            found.push(CheckFinding::new(CheckStatus::Warning, message, advice));
+            let advice = format!("Give these proxies new tokens from `ursactl token dataplane`, and restart them: {proxies}");
+            found.push(CheckFinding::new(CheckStatus::Failed, message, advice).about(ursa_diagnosis::FindingSubject::mesh(name)));
         }
     }
     found

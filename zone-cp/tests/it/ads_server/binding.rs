@@ -46,8 +46,8 @@ async fn connect(zone: &TestZone, name: &str, tag: Option<(&str, &str)>, sends_d
 
 #[tokio::test]
 async fn token_must_name_each_label_that_decides_the_id() {
+    // The Mesh has no labels, as under a Kuma global control plane.
     let zone = TestZone::start().await;
-    set_binding(&zone, "strict");
     for (name, selector, templates, needed) in [
         ("a", json!({}), json!({"path": "/{{ label \"app\" }}"}), Some(("app", "web"))),
         (
@@ -81,9 +81,9 @@ async fn token_must_name_each_label_that_decides_the_id() {
 }
 
 #[tokio::test]
-async fn old_token_works_until_the_mesh_is_strict_and_then_gets_no_other_id() {
+async fn connected_proxy_gets_no_id_that_its_token_does_not_name() {
     let zone = TestZone::start().await;
-    set_identity(&zone, json!({}), json!({"path": "/{{ label \"app\" }}"}));
+    set_identity(&zone, json!({}), json!({"path": "/web"}));
     let _streams = [
         connect(&zone, "new", Some(("app", "web")), true).await.unwrap(),
         connect(&zone, "old", None, true).await.unwrap(),
@@ -97,27 +97,23 @@ async fn old_token_works_until_the_mesh_is_strict_and_then_gets_no_other_id() {
                 .map(|svid| svid.spiffe_id.replace("spiffe://default.west.mesh.local", "")),
         )
     };
-    let expect_check = |verdict: &str| {
-        let found = format!("{:?}", findings(&zone.worlds.borrow()));
-        assert!(found.contains(verdict) && found.contains(": old (--tag app=web)"), "{found}");
-    };
     wait::for_state("both have certificates", &paths, |paths| paths == &["/web", "/web"]).await;
-    expect_check("Warning");
+    assert_eq!(findings(&zone.worlds.borrow()), []);
 
-    set_binding(&zone, "strict");
     set_identity(&zone, json!({}), json!({"path": "/app/{{ label \"app\" }}"}));
     wait::for_state("only one gets the new ID", &paths, |paths| paths == &["/app/web", "/web"]).await;
-    expect_check("Failed");
+    let found = format!("{:?}", findings(&zone.worlds.borrow()));
+    assert!(found.contains("Failed") && found.contains(": old (--tag app=web)"), "{found}");
 }
 
 #[tokio::test]
 async fn stored_egress_needs_the_token_of_an_egress() {
     let (zone, tag) = (TestZone::start().await, (LISTENER_ZONE_EGRESS, "enabled"));
     let listener = json!({"type": "ZoneEgress", "address": "127.0.2.2", "port": 10002, "name": "egress"});
-    for (name, binding, lifecycle, is_refused) in [
-        ("a", "lenient", None, false),
-        ("b", "strict", None, true),
-        ("c", "lenient", Some(ursa_zone_world::phase::BY_PROXY), true),
+    for (name, binding, lifecycle) in [
+        ("a", "lenient", None),
+        ("b", "strict", None),
+        ("c", "lenient", Some(ursa_zone_world::phase::BY_PROXY)),
     ] {
         set_binding(&zone, binding);
         let mut labels = vec![("kuma.io/workload", "backend"), tag];
@@ -127,7 +123,7 @@ async fn stored_egress_needs_the_token_of_an_egress() {
         let refusal = connect(&zone, name, None, false).await.err();
         assert_eq!(
             refusal.map(|why| why.contains("--tag kuma.io/listener-zoneegress=enabled")),
-            is_refused.then_some(true),
+            Some(true),
             "{name}"
         );
         assert_eq!(connect(&zone, name, Some(tag), false).await.err(), None);
@@ -135,9 +131,8 @@ async fn stored_egress_needs_the_token_of_an_egress() {
 }
 
 #[tokio::test]
-async fn certificate_in_kumas_form_needs_a_token_with_all_tags_even_in_a_lenient_mesh() {
+async fn certificate_in_kumas_form_needs_a_token_with_all_tags() {
     let zone = TestZone::start().await;
-    set_binding(&zone, "lenient");
     set_identity(&zone, json!({}), json!({"trustDomain": MESH, "path": kuma_tags::PATH}));
     let (fewer, more) = ("kuma.io/service=web_shop", format!("{KUMA_TAGS} team=a"));
     for tags in [None, Some(fewer), Some(more.as_str())] {

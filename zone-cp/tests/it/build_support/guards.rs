@@ -46,8 +46,8 @@ pub enum GatewayRoute {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct GuardSetup {
-    /// Whether the Mesh has the label `ursa.io/guards: closed`.
-    pub is_closed: bool,
+    /// Whether the Mesh has the label `ursa.io/guards: open` of earlier releases, which must change nothing.
+    pub has_open_label: bool,
     pub tokens: JwtSetup,
     /// The `externalAuth` of a MeshTrafficPermission.
     pub check: Option<AuthServiceSetup>,
@@ -142,7 +142,7 @@ impl GuardSetup {
         let routes = [&routes[..], &[Found, Missing, Ambiguous].map(Route::Checked)].concat();
         let checks = [None, None, None, Some(Found), Some(Found), Some(Missing), Some(Ambiguous)];
         Self {
-            is_closed: random.random_bool(0.6),
+            has_open_label: random.random_bool(0.6),
             tokens: *[Off, Off, Off, Required, Required, WithoutKeys, Unreadable].choose(random).unwrap(),
             check: *checks.choose(random).unwrap(),
             fails_open: random.random_bool(0.3),
@@ -156,12 +156,15 @@ impl GuardSetup {
 
     /// Whether a TCP port that all of the setup's policies select must refuse every connection.
     pub fn closes_tcp(&self) -> bool {
-        self.tokens == JwtSetup::Unreadable || self.is_closed && (self.tokens != JwtSetup::Off || self.check.is_some() || self.denies_admin)
+        self.tokens != JwtSetup::Off || self.check.is_some() || self.denies_admin
     }
 
     /// Replaces the policies of the previous setup. `keys` is the issuer's key set.
     pub fn apply(&self, zone: &mut ZoneFixture, ports: GuardPorts, keys: &str) {
-        let guards = label_map([("ursa.io/guards", if self.is_closed { "closed" } else { "open" })]);
+        let guards = match self.has_open_label {
+            true => label_map([("ursa.io/guards", "open")]),
+            false => label_map([]),
+        };
         zone.put_at(Kind::Mesh, "", MESH, guards, json!({}), None);
         zone.key_sets.clear();
         if self.tokens != JwtSetup::WithoutKeys {

@@ -98,14 +98,10 @@ pub struct MeshSnapshot {
     pub is_on_demand: bool,
     /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
     pub is_closed: bool,
-    /// Whether a port that cannot run its guards refuses every connection ([`ursa_model::kind::mesh::closes_guards`]).
-    pub closes_guards: bool,
     /// Whether spans have Kuma's names and headers ([`ursa_model::kind::mesh::traces_as_kuma`]).
     pub traces_as_kuma: bool,
     /// Whether adaptive round robin is the default balancer ([`ursa_model::kind::mesh::balances_adaptively`]).
     pub balances_adaptively: bool,
-    /// Whether a token must name each label that its proxy's SPIFFE ID depends on ([`ursa_model::kind::mesh::binds_labels`]).
-    pub binds_labels: bool,
     /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their
     /// destinations on demand.
     pub permitted: Arc<PermittedTargets>,
