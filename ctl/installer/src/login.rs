@@ -14,7 +14,7 @@ const GLOBAL: &str = "global";
 
 /// Returns the path of root's context file. `HOME` is ignored: under sudo it may be another user's home, which must not get a
 /// root-owned file.
-fn file() -> Result<PathBuf> {
+pub(crate) fn file() -> Result<PathBuf> {
     let users = std::fs::read_to_string("/etc/passwd").map_err(|error| InstallError::because("cannot read /etc/passwd", &error))?;
     let home = home(&users).unwrap_or("/root");
     Ok(PathBuf::from(home).join(".config/ursa/config.yaml"))
@@ -25,7 +25,8 @@ fn home(users: &str) -> Option<&str> {
     users.find(|fields| fields.get(2) == Some(&"0"))?.get(5).copied()
 }
 
-fn name(record: &Record, plane: Plane) -> &str {
+/// Returns the name of root's context for a control plane.
+pub(crate) fn name(record: &Record, plane: Plane) -> &str {
     match plane {
         Plane::Zone => &record.zone,
         Plane::Global => GLOBAL,

@@ -16,7 +16,7 @@ use crate::stop::{InstallError, Result};
 use crate::system::{self, wait_for};
 use crate::units::{INGRESS_READINESS, INGRESS_UNIT, ready, recent_log_lines};
 use crate::workload::redirect_to;
-use crate::{node, staged};
+use crate::{login, node, staged};
 
 /// Folder with the previous package, and the control plane's data from before the upgrade.
 pub(crate) const PREVIOUS: &str = "/var/lib/ursa/previous";
@@ -72,6 +72,7 @@ pub(crate) fn upgrade_to(bundle: &Path, otherwise: Otherwise) -> Result<()> {
         return Ok(());
     }
     let present = installed_package(kind, &from)?;
+    require_no_blockers(&package.with_file_name("ursactl"), &record)?;
 
     // Take the package lock before anything is stopped.
     let lock = kind.lock()?;
@@ -98,6 +99,33 @@ pub(crate) fn upgrade_to(bundle: &Path, otherwise: Otherwise) -> Result<()> {
     remove(PREVIOUS)?;
     fs::rename(UNFINISHED, PREVIOUS).map_err(|error| InstallError::because(format_args!("cannot make {PREVIOUS}"), &error))?;
     println!("Version {to} runs. `ursactl vm rollback` goes back to {from}.");
+    Ok(())
+}
+
+/// Runs `upgrade check` of the bundle's `ursactl` for each control plane on this machine, and fails if the upgrade would stop calls. A
+/// control plane that cannot be asked may need the upgrade to work again, so it causes only a warning.
+fn require_no_blockers(ursactl: &Path, record: &Record) -> Result<()> {
+    for plane in record.planes() {
+        let mut check = std::process::Command::new(ursactl);
+        check.args(["upgrade", "check", "--context", login::name(record, plane)]);
+        let why = match check.env_clear().env("URSACTL_CONFIG", login::file()?).output() {
+            Ok(done) if done.status.success() => continue,
+            // The command prints a report only if it has checked the mesh.
+            Ok(done) if !done.stdout.is_empty() => {
+                let report = String::from_utf8_lossy(&done.stdout);
+                return Err(InstallError::refused(format!(
+                    "the upgrade would stop calls, so nothing was changed:\n{}",
+                    report.trim_end()
+                )));
+            }
+            Ok(done) => String::from_utf8_lossy(&done.stderr)
+                .trim()
+                .trim_start_matches("error: ")
+                .to_owned(),
+            Err(error) => error.to_string(),
+        };
+        eprintln!("warning: `ursactl upgrade check` could not check the mesh: {why}");
+    }
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::listed;
 use ursa_model::{Kind, Labels, capabilities::UrsaRelease, labels};
 
+use self::blockers::UpgradeBlockers;
 use self::notes::{Condition, Note, Time};
 use crate::access::ConnectionArgs;
 use crate::health::Overview;
@@ -20,6 +21,7 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Paint, line, print, width};
 use crate::text::wrap;
 
+mod blockers;
 mod clusters;
 mod notes;
 mod proxies;
@@ -298,15 +300,22 @@ impl UpgradeCheckArgs {
         let mut client = self.access.open()?;
         let mesh = Mesh::read(&mut client)?;
         let from = self.from.unwrap_or(mesh.oldest());
+        let blockers = UpgradeBlockers::find(&mut client, &mesh)?;
         if self.output.is_data() {
-            return self.output.print(&data(&mut client, &mesh, from, self.all)?);
+            self.output.print(&data(&mut client, &mesh, from, self.all, &blockers)?)?;
+        } else {
+            print(&(self.text(&mut client, &mesh, from)? + &blockers.report()))?;
         }
+        blockers.require_none()
+    }
+
+    fn text(&self, client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease) -> Result<String> {
         let mut out = mesh.versions() + "\n";
         if !mesh.is_global {
             out += "This is only one zone. If it has a global control plane, ask that one about the whole mesh.\n";
         }
         if mesh.own <= UrsaRelease::CURRENT {
-            out += &stored::StoredResourceValidation::run(&mut client)?.report(self.all);
+            out += &stored::StoredResourceValidation::run(client)?.report(self.all);
         }
         let Some(to) = UrsaRelease::all().find(|release| *release > from) else {
             out += &match mesh.old_proxies.values().sum::<usize>() {
@@ -329,7 +338,7 @@ impl UpgradeCheckArgs {
             out += &previous
                 .map(|previous| format!("For the notes of the last upgrade: ursactl upgrade check --from {previous}\n"))
                 .unwrap_or_default();
-            return print(&out);
+            return Ok(out);
         };
         out += &format!("From {from} to {to}, in this order:\n");
         let steps = mesh.steps(to);
@@ -337,12 +346,12 @@ impl UpgradeCheckArgs {
         if mesh.is_global && to == UrsaRelease::CURRENT && mesh.runs_proxies(true) {
             out += "In Kubernetes, `ursactl upgrade clusters` upgrades the control planes in this order.\n";
         }
-        print(&(out + &notes_for(&mut client, &mesh, from, self.all)?))
+        Ok(out + &notes_for(client, mesh, from, self.all)?)
     }
 }
 
 /// Returns the report as data. Without a later release, it has no steps and no notes.
-fn data(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool) -> Result<Value> {
+fn data(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: bool, blockers: &UpgradeBlockers) -> Result<Value> {
     let to = UrsaRelease::all().find(|release| *release > from);
     let zones = mesh.zones.iter().map(|(name, (release, is_online))| {
         let version = release.map(|release| release.to_string());
@@ -361,6 +370,7 @@ fn data(client: &mut BlockingClient, mesh: &Mesh, from: UrsaRelease, shows_all: 
         "notes": Value::from_iter(notes.into_iter().flatten().map(note)),
         "canGoBack": mesh.cluster.feature_level <= from.level(),
         "validation": stored.transpose()?,
+        "blockers": blockers,
     }))
 }
 

@@ -86,6 +86,53 @@ fn upgrade_check_asks_to_repeat_only_the_permissions_that_deny() {
 }
 
 #[test]
+fn upgrade_check_fails_for_ports_and_proxies_that_only_a_zone_of_0_7_lets_work() {
+    let provider = json!({"name": "a", "issuer": "https://id", "audiences": ["db"], "jwks": {"uri": "https://id/keys"}});
+    let jwt = json!({"mesh": "shop", "name": "all", "spec": {"rules": [{"default": {"providers": [provider]}}]}});
+    let labels = json!({"kuma.io/workload": "db", "kuma.io/zone": "east", "kuma.io/origin": "zone"});
+    let proxy =
+        json!({"mesh": "shop", "name": "db-1", "labels": labels, "networking": {"address": "192.0.2.1", "inbound": [{"port": 5432}]}});
+    let lenient = json!({"check": "zone-checks/token-binding", "code": "token-binding", "verdict": "warning",
+        "message": "In zone east: A proxy of mesh shop can get a SPIFFE ID or a role that its token does not name",
+        "advice": "Give these proxies new tokens, and restart them: db-1 (--tag app=db). When no zone lists such proxies, add the label"});
+    for (version, guards, checks, code, named) in [
+        ("0.7.0", "open", json!([]), 1, [true, true, false]),
+        ("0.7.0", "closed", json!([lenient]), 1, [false, false, true]),
+        ("0.7.0", "closed", json!([]), 0, [false; 3]),
+        ("0.8.0", "open", json!([]), 0, [false; 3]),
+    ] {
+        let subscription = json!({"version": {"kumaCp": {"version": format!("3.0.0-preview.ursa.{version}")}}});
+        let zone = json!({"name": "east", "zoneInsight": {"subscriptions": [subscription], "ursaProgress": {}}});
+        let responses = [
+            ("/cluster", json!({})),
+            ("/_health", json!({"checks": checks})),
+            ("/zones/_overview", json!({"items": [zone]})),
+            (
+                "/meshes",
+                json!({"items": [{"name": "shop", "labels": {"ursa.io/guards": guards}}]}),
+            ),
+            ("/meshjwts", json!({"items": [jwt]})),
+            ("/dataplanes", json!({"items": [proxy]})),
+        ];
+        let bed = CtlFixture::new();
+        bed.api
+            .lock()
+            .unwrap()
+            .resources
+            .extend(responses.map(|(path, body)| (path.to_owned(), body)));
+        let done = bed.run(&["upgrade", "check"]);
+        let out = Vec::from_iter(done.out.split_whitespace()).join(" ");
+        let found = [
+            "port 5432 of db in east will refuse",
+            r#""sectionName":"5432""#,
+            "db-1 (--tag app=db)",
+        ]
+        .map(|text| out.contains(text));
+        assert_eq!((done.code, found), (code, named), "{version}, {guards}: {out}{}", done.err);
+    }
+}
+
+#[test]
 fn unchanged_file_that_violates_a_newer_rule_gets_a_warning() {
     let bed = CtlFixture::new();
     let file = bed.file("old.yaml", "type: Mesh\nname: default\nlabels: {ursa.io/outbond: closed}\n");

@@ -13,7 +13,7 @@ use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 use ursa_model::capabilities::UrsaRelease;
 
-use super::{Mesh, notes_for, stored, target};
+use super::{Mesh, UpgradeBlockers, notes_for, stored, target};
 use crate::clusters::helm::{self, Release, VERSION};
 use crate::clusters::kubectl::{Cluster, Object};
 use crate::clusters::login;
@@ -170,6 +170,11 @@ impl UpgradeClustersArgs {
                 require_versions(&mesh)?;
                 if global.is_none() {
                     require_global_is_new(&mesh, "name its cluster too, or upgrade its machines first")?;
+                }
+                // Values may still be corrected while all releases have this version.
+                if from < UrsaRelease::CURRENT {
+                    let blockers = UpgradeBlockers::find(&mut client, &mesh)?;
+                    blockers.require_none().inspect_err(|_| note(blockers.report().trim()))?;
                 }
                 left_out = listed(mesh.zones.keys().filter(|zone| !names.contains(zone)));
                 let notes = match from < UrsaRelease::CURRENT {
