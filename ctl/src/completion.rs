@@ -246,7 +246,7 @@ mod tests {
             ("get --mesh ", name("meshes")),
             ("events --zone=a --zone ", name("zones")),
             ("get --wat", WordKind::Nothing),
-            ("dataplanes ", name("dataplanes")),
+            ("proxy-status ", name("dataplanes")),
             ("rollback 7 mt ", name("mt")),
             ("delete mt a --wait ", name("mt")),
             ("why ", WordKind::Caller),

@@ -1,4 +1,4 @@
-//! Reads and formats the health that the control plane reports. Kuma and earlier releases report none, so for them this module
+//! Reads and formats the health that the control plane reports. Kuma reports none, so for Kuma this module
 //! computes the health with the same rules.
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -120,14 +120,12 @@ pub enum CtlCommand {
     /// Show the single requests and connections to a service, as they happen
     Tap(tap::TapArgs),
     /// List and acknowledge alarms: bad calls, failed checks and rollbacks
-    #[command(aliases = ["alarm", "alerts"])]
     Alarms(alarms::AlarmsArgs),
     /// Suggest permissions, timeouts and other policies from the last week's calls
     Suggest(suggest::SuggestArgs),
     /// Show or follow events
     Events(events::EventsArgs),
     /// Serve the control plane's GUI to a browser on this machine
-    #[command(alias = "dashboard")]
     Gui(gui::GuiArgs),
     /// Like `zone list`
     Zones(zones::ZonesArgs),
@@ -135,7 +133,7 @@ pub enum CtlCommand {
     #[command(subcommand)]
     Zone(zones::ZoneCommand),
     /// Like `get proxies`; with --forget, it drops lost proxies
-    #[command(aliases = ["dataplanes", "proxy-status", "ps"])]
+    #[command(alias = "proxy-status")]
     Proxies(get::ProxiesArgs),
     /// Check whether a call works; if not, show where it fails and how to fix it
     Why(why::WhyArgs),

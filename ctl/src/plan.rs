@@ -16,7 +16,7 @@ pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
         .map(|result| result.plan)
     {
         Ok(Some(plan)) => return closing_warnings(&plan.survey).iter().for_each(|warning| warn(warning)),
-        Ok(None) => "the control plane has an older version".to_owned(),
+        Ok(None) => "the control plane has returned no plan".to_owned(),
         Err(error) => error.to_string(),
     };
     warn(&format!(
@@ -24,7 +24,7 @@ pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
     ));
 }
 
-/// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell or cannot close them.
+/// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell.
 fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
     let (mut places, mut warnings) = (String::new(), Vec::new());
     for ZoneChangePlan { zone, groups, .. } in &plan.zones {
@@ -33,7 +33,7 @@ fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
                 true => closed.port.to_string(),
                 false => format!("{} (for {})", closed.port, listed(&closed.only)),
             };
-            let ports = Vec::from_iter(group.closes.iter().flatten().map(port));
+            let ports = Vec::from_iter(group.closes.iter().map(port));
             let proxies = counted(&group.proxies, group.proxy_count);
             places += &format!(
                 "\n  {}",
@@ -42,14 +42,8 @@ fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
         }
     }
     for zone in plan.zones.iter().filter(|zone| zone.changed > 0) {
-        let name = &zone.zone;
-        if !zone.closes_streams {
-            warnings.push(format!(
-                "zone {name} has an older version: the caller's WebSockets and gRPC streams stay open there, until you restart one of \
-                 their proxies. The TCP sessions of other callers may close"
-            ));
-        } else if zone.group_count > zone.groups.len() && zone.groups.iter().all(|group| group.close_count > 0) {
-            places += &format!("\n  {}: maybe more proxies", line(name));
+        if zone.group_count > zone.groups.len() && zone.groups.iter().all(|group| group.close_count > 0) {
+            places += &format!("\n  {}: maybe more proxies", line(&zone.zone));
         }
     }
     for missing in &plan.missing {
@@ -115,24 +109,22 @@ fn of_group(group: &ProxyGroup, paint: Paint) -> String {
 /// Says which open connections the change closes at the proxies of a group.
 fn closes(group: &ProxyGroup, paint: Paint) -> String {
     let line = |text: String| format!("    {}\n", paint.paint(Colour::Yellow, &safe(&text)));
-    match &group.closes {
-        None => line("it is not known whether connections close: the zone has an older version".to_owned()),
-        Some(closes) if closes.is_empty() => "    no connection closes\n".to_owned(),
-        Some(closes) => {
-            let one = |closed: &ClosedConnections| {
-                let only = if closed.only.is_empty() {
-                    String::new()
-                } else {
-                    format!(" for {}", closed.only.join(", "))
-                };
-                line(format!(
-                    "closes the connections at port {} ({}){only}: {}",
-                    closed.port, closed.listener, closed.reason
-                ))
-            };
-            closes.iter().map(one).collect::<String>() + &more(closes, group.close_count, "    ", "listeners whose connections close")
-        }
+    if group.closes.is_empty() {
+        return "    no connection closes\n".to_owned();
     }
+    let one = |closed: &ClosedConnections| {
+        let only = if closed.only.is_empty() {
+            String::new()
+        } else {
+            format!(" for {}", closed.only.join(", "))
+        };
+        line(format!(
+            "closes the connections at port {} ({}){only}: {}",
+            closed.port, closed.listener, closed.reason
+        ))
+    };
+    let others = more(&group.closes, group.close_count, "    ", "listeners whose connections close");
+    group.closes.iter().map(one).collect::<String>() + &others
 }
 
 /// Returns the "and N more" line for a list that was truncated from `count` items, or an empty string if it was not truncated.
@@ -162,30 +154,27 @@ mod tests {
     }
 
     #[test]
-    fn plan_says_which_connections_close_or_that_it_does_not_know() {
+    fn plan_says_which_connections_close() {
         let said = |group| closes(&serde_json::from_value(group).unwrap(), Paint(false));
         let closed = json!({"listener": "egress", "port": 10002, "only": ["db"], "reason": "a caller loses its permission"});
         let wanted = "    closes the connections at port 10002 (egress) for db: a caller loses its permission\n    … and 2 more listeners whose connections close\n";
         assert_eq!(said(json!({"closes": [closed], "closeCount": 3})), wanted);
-        assert!(said(json!({})).contains("not known"));
     }
 
     #[test]
     fn closing_warnings_name_the_ports_and_the_zones_that_cannot_tell() {
         let warnings = |plan| closing_warnings(&serde_json::from_value(plan).unwrap());
-        let zone =
-            |name, is_new, group: &Value| json!({"zone": name, "changed": 3, "groups": [group], "groupCount": 2, "closesStreams": is_new});
+        let zone = |name, group: &Value| json!({"zone": name, "changed": 3, "groups": [group], "groupCount": 2});
         let quiet = json!({"proxies": ["web-1"], "proxyCount": 1, "closes": []});
-        assert_eq!(warnings(json!({"zones": [zone("east", true, &quiet)], "missing": []})), [""; 0]);
+        assert_eq!(warnings(json!({"zones": [zone("east", &quiet)], "missing": []})), [""; 0]);
 
         let closes = json!([{"port": 80}, {"port": 10002, "only": ["db"]}]);
         let closing = json!({"proxies": ["cart-1"], "proxyCount": 2, "closes": closes, "closeCount": 2});
-        let zones = [zone("east", true, &closing), zone("old", false, &quiet)];
+        let zones = [zone("east", &closing), zone("north", &quiet)];
         let all = warnings(json!({"zones": zones, "missing": [{"zone": "west", "reason": "it is offline"}]}));
-        let [closes, older, missing] = &all[..] else { panic!("{all:?}") };
+        let [closes, missing] = &all[..] else { panic!("{all:?}") };
         let places = "other callers:\n  east: cart-1 and 1 more at 80, 10002 (for db)\n  east: maybe more proxies";
         assert!(closes.ends_with(places), "{closes}");
-        assert!(older.starts_with("zone old has an older version") && older.contains("stay open"));
         assert_eq!(missing, "it is not known which connections close in zone west: it is offline");
     }
 }

@@ -10,7 +10,7 @@ use crate::resource::{DISPLAY_NAME, NAMESPACE, ZONE, label, meta};
 pub(crate) const FIELD: &str = "runsRevision";
 
 /// Adds the revision that it runs to the overview of each connected proxy. It is a revision of the control plane that `client` asks. A
-/// proxy whose revision is not known gets `unknown`. Adds nothing if the control plane is Kuma, or of an earlier version.
+/// proxy whose revision is not known gets `unknown`. Adds nothing if the control plane is Kuma.
 pub(crate) fn add(client: &mut BlockingClient, proxies: &mut [Value]) {
     let Ok(all) = client.read_as::<PropagationStatus>("/_in-effect") else {
         return;

@@ -133,7 +133,7 @@ impl Wait {
             return Ok(());
         }
         let advice = if has_zones { ". Use --wait=zones there" } else { "" };
-        let message = "the change is made. What the proxies run is not known: the control plane is Kuma, or of an earlier version";
+        let message = "the change is made. What the proxies run is not known: the control plane is Kuma";
         Err(Error::new(FailureExitCode::NotFound, format!("{message}{advice}")))
     }
 }
@@ -240,7 +240,7 @@ fn for_proxies(
             return Ok(false);
         };
         let has_unreached = answer.unreached.as_ref().is_some_and(|all| !all.is_empty());
-        // A control plane before 0.6 names no unreached proxies, and would refuse the scope.
+        // The scope only narrows the unreached proxies, so it is sent only if there are any.
         if has_unreached && query.is_empty() && !scope.is_empty() {
             query = scope;
             continue;

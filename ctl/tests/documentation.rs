@@ -11,7 +11,6 @@ const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->
 fn manual_has_the_latest_upgrade_notes_of_the_program() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let notes = std::fs::read_to_string(folder.join("src/commands/upgrade/notes.txt")).unwrap();
-    let notes = Vec::from_iter(notes.split("\n## ").take(2)).join("\n## ");
     let without_condition = |part: &str| part.split_once(" -->").map_or(part, |(_, rest)| rest).to_owned();
     let wanted = notes.split(" <!-- if ").map(without_condition).collect::<String>()
         + "\n<!-- Written from ctl/src/commands/upgrade/notes.txt: edit that file, and run the tests of ursactl with UPDATE_DOCS=1. -->\n";

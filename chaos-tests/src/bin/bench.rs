@@ -104,7 +104,7 @@ enum Scale {
         /// The Envoy binary
         #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
         envoy: PathBuf,
-        /// Compare the sidecars with those of release 0.4, 0.5 or 0.6, whose programs are in this folder
+        /// Compare the sidecars with those of an earlier release, whose programs are in this folder
         #[arg(long, value_name = "FOLDER")]
         old: Option<PathBuf>,
     },
@@ -220,7 +220,7 @@ enum Scale {
         /// Kuma's control plane program; its servers listen on all addresses of the machine [default: only Ursa is measured]
         #[arg(long, value_name = "KUMA-CP")]
         kuma: Option<PathBuf>,
-        /// Also measure release 0.4, 0.5 or 0.6, whose release build is in this folder
+        /// Also measure an earlier release, whose release build is in this folder
         #[arg(long, value_name = "FOLDER")]
         old: Option<PathBuf>,
         /// Number of times that each system is started and measured

@@ -214,11 +214,7 @@ impl LocalClient {
         valid_for: &str,
         machines: u32,
     ) -> Result<EnrolmentToken> {
-        let mut invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
-        // Omit `machines` if it has the default value 1, because older control planes reject a request with this field.
-        if machines != 1 {
-            invited["machines"] = machines.into();
-        }
+        let invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for, "machines": machines});
         let answer = self.0.call(Method::POST, "/enrolments", Some(&invited));
         answer.and_then(|answer| typed(&answer.body)).map_err(|why| asked(&why))
     }

@@ -64,7 +64,6 @@ pub struct VmInstallArgs {
 impl VmInstallArgs {
     /// Applies `--no-stored-config`, before any proxy starts. A failed installation does not undo it.
     pub(crate) fn switch_off_stored_config(&self) -> Result<()> {
-        // A variable survives a rollback, but a release before 0.7 would refuse the setting in a proxy's configuration file.
         let text = "# Written by `ursactl vm install --no-stored-config`. To undo it, delete this file and restart the proxies.\n\
             STORE_CONFIG=false\n";
         match self.no_stored_config {

@@ -11,11 +11,11 @@ use crate::{
     conversion::Conversion,
     dataplane, external,
     fields::{Result, list, remove_nulls, set, take, take_labels, text},
-    gateway,
+    gateway, legacy,
     mesh::{KumaDataplane, KumaMeshInput, KumaMtlsMode},
     mesh_settings,
     model::{ConversionOutput, ConversionStatus, ConvertedResource, DocumentId, GENERAL, KumaResource},
-    older, order, policy, secrets,
+    order, policy, secrets,
     services::{self, Services},
     write::SYSTEM_NAMESPACE,
 };
@@ -197,17 +197,17 @@ fn convert_one(conversion: &mut Conversion<'_>, old: &KumaResource, proxy: Optio
         "ExternalService" => external::convert(conversion, old)?,
         "MeshGateway" => gateway::convert(conversion, old)?,
         "MeshGatewayInstance" => gateway::check_instance(conversion, old)?,
-        "MeshGatewayRoute" => older::gateway_route(conversion, old)?,
-        "TrafficRoute" => older::traffic_route(conversion, old)?,
+        "MeshGatewayRoute" => legacy::gateway_route(conversion, old)?,
+        "TrafficRoute" => legacy::traffic_route(conversion, old)?,
         "CircuitBreaker" | "HealthCheck" | "Retry" | "Timeout" => {
-            older::resilience::convert(conversion, old).map_err(|reason| format!("{reason} Or write a Mesh{}.", old.kind))?;
+            legacy::resilience::convert(conversion, old).map_err(|reason| format!("{reason} Or write a Mesh{}.", old.kind))?;
         }
         "FaultInjection" | "RateLimit" => {
-            older::inbound::convert(conversion, old).map_err(|reason| format!("{reason} Or write a Mesh{}.", old.kind))?
+            legacy::inbound::convert(conversion, old).map_err(|reason| format!("{reason} Or write a Mesh{}.", old.kind))?
         }
-        "ProxyTemplate" => older::proxy_template(conversion, old).map_err(|reason| format!("{reason} Or write a MeshProxyPatch."))?,
-        "TrafficLog" => older::traffic_log(conversion, old)?,
-        "TrafficTrace" => older::traffic_trace(conversion, old)?,
+        "ProxyTemplate" => legacy::proxy_template(conversion, old).map_err(|reason| format!("{reason} Or write a MeshProxyPatch."))?,
+        "TrafficLog" => legacy::traffic_log(conversion, old)?,
+        "TrafficTrace" => legacy::traffic_trace(conversion, old)?,
         "ZoneIngress" | "ZoneEgress" => conversion.changed(old, "It is left out: a zone of Ursa runs its own ingress and egress."),
         "ContainerPatch" => {
             conversion.changed(

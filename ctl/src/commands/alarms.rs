@@ -41,7 +41,6 @@ enum Action {
     /// End the alarms about a service, and take its present calls as usual
     Accept(super::traffic::Accept),
     /// Tell the others that you take care of an alarm
-    #[command(alias = "acknowledge")]
     Ack {
         /// The alarm's id
         id: String,
@@ -54,7 +53,6 @@ enum Action {
         access: ConnectionArgs,
     },
     /// Remove the acknowledgement of an alarm
-    #[command(alias = "unacknowledge")]
     Unack {
         /// The alarm's id
         id: String,
@@ -220,7 +218,7 @@ fn length_of_silence(text: &str) -> std::result::Result<Duration, String> {
 }
 
 fn read(client: &mut BlockingClient) -> Result<Value> {
-    let absent = "only a global control plane of version 0.5 or newer has this list; `ursactl check` shows what is wrong here";
+    let absent = "only a global control plane has this list; `ursactl check` shows what is wrong here";
     client.find("/alarms")?.ok_or_else(|| Error::failed(absent))
 }
 
@@ -233,10 +231,7 @@ fn send(access: &ConnectionArgs, method: Method, path: &str, body: Option<&Value
     match client.call(method, &format!("/alarms/{path}"), body) {
         Ok(answer) => Ok(answer.body),
         // Tell an unknown alarm from a control plane that has no such route.
-        Err(error) if matches!(error.exit(), FailureExitCode::NotFound) => match read(&mut client)?.get("silences") {
-            None if path.starts_with("_silences") => Err(Error::failed("silences need a global control plane of version 0.6 or newer")),
-            _ => Err(error),
-        },
+        Err(error) if matches!(error.exit(), FailureExitCode::NotFound) => read(&mut client).and(Err(error)),
         Err(error) => Err(error),
     }
 }

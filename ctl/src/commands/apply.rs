@@ -412,7 +412,7 @@ pub(super) fn show_plan(client: &mut BlockingClient, changeset: &Value, force: b
     let path = format!("/changesets?plan=true{}", and_force(force));
     let answer = client.call(Method::POST, &path, Some(changeset))?.body;
     let plan = typed::<ChangesetResult>(&answer)?.plan;
-    let plan = plan.ok_or_else(|| Error::failed("the control plane has returned no plan: it is of an earlier version"))?;
+    let plan = plan.ok_or_else(|| Error::failed("the control plane has returned no plan"))?;
     output.print_result(&answer)?;
     let hash = safe(&plan.hash);
     print(&format!("{}\nPlan: {hash}\n", plan::lines(&plan.survey, Paint::stdout())))?;
@@ -474,21 +474,13 @@ impl Step {
         // Read the stored version back, because the control plane may have normalized it.
         let after = client.find(&path)?.map(|after| written(&after, Some(&self.document.value)));
         let shown = difference::lines(Some(&before), after.as_ref(), Paint::stdout())?;
-        if !shown.is_empty() {
-            return Ok(("changed", shown));
-        }
-        if self.rollout.is_none() {
-            return Ok(("unchanged", shown));
-        }
-        // This write should have aborted the rollout that was changing the resource. Check that it did, because older control planes accept
-        // the write but continue the rollout.
-        let Document { kind, mesh, name, .. } = &self.document;
-        match rollout::changing(&rollout::active(client, mesh)?, &kind.name, name) {
-            Some(rollout) => Err(Error::failed(format!(
-                "rollout {rollout} is still changing it: end the rollout with `ursactl rollout abort {rollout} --mesh {mesh}`"
-            ))),
-            None => Ok(("restored", shown)),
-        }
+        let status = match (shown.is_empty(), &self.rollout) {
+            (false, _) => "changed",
+            (true, None) => "unchanged",
+            // The write has aborted the rollout.
+            (true, Some(_)) => "restored",
+        };
+        Ok((status, shown))
     }
 }
 

@@ -4,20 +4,18 @@
 //! prepared responses.
 //!
 //! The control plane runs the checks, and a global one adds those of its zones. Put a new check into `ursa_diagnosis::check`, where the pages and
-//! the notifications get it too. The checks here need the user's context, or call that crate for Kuma and for earlier releases.
+//! the notifications get it too. The checks here need the user's context, or call that crate for Kuma.
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_api::{
-    applied::ZoneSyncStateList, cluster::ClusterView, deletions::PendingDeletionList, events::EventBody, in_effect::PropagationStatus,
-};
+use ursa_api::{cluster::ClusterView, events::EventBody};
 use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
-use ursa_diagnosis::check::{self, HealthReport, limits, of_events, plane, retries};
+use ursa_diagnosis::check::{self, HealthReport, limits, retries};
 use ursa_diagnosis::health::NamedHealth;
 use ursa_diagnosis::{CheckFinding, CheckStatus, listed};
 use ursa_runtime::clock::{ClockSkew, now_ms};
@@ -30,7 +28,6 @@ use crate::resource::display_name;
 use crate::terminal::{Colour, Paint, print, warn, width};
 use crate::unchecked::expected_zones;
 
-mod clocks;
 mod credentials;
 mod mesh;
 mod planes;
@@ -50,75 +47,56 @@ pub struct CheckArgs {
 /// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<CheckFinding>);
 
+/// The checks in the order of the report.
 const CHECKS: [Row; 23] = [
     ("nodes", planes::nodes),
-    ("leader", |facts| facts.of_nodes("leader", plane::leader)),
-    ("members", |facts| facts.of_nodes("members", plane::members)),
-    ("round-trips", |facts| facts.of_nodes("round-trips", plane::round_trips)),
-    ("clocks", clocks::differences),
-    ("disk", |facts| facts.of_nodes("disk", plane::disk)),
+    ("leader", |facts| facts.reported("leader")),
+    ("members", |facts| facts.reported("members")),
+    ("round-trips", |facts| facts.reported("round-trips")),
+    ("clocks", planes::clocks),
+    ("disk", |facts| facts.reported("disk")),
     ("token", credentials::token),
-    ("certificate", credentials::of_node),
-    ("authorities", |facts| facts.with_codes("authorities", credentials::authorities)),
-    ("zones", |facts| facts.of_control_plane("zones", planes::zones)),
-    ("zone-round-trips", |facts| {
-        facts.with_codes("zone-round-trips", planes::zone_round_trips)
-    }),
-    ("changes", |facts| facts.with_codes("changes", planes::changes)),
-    ("deletions", planes::deletions),
+    ("certificate", |facts| facts.reported("certificate")),
+    ("authorities", |facts| facts.reported_or("authorities", credentials::authorities)),
+    ("zones", |facts| facts.reported("zones")),
+    ("zone-round-trips", |facts| facts.reported("zone-round-trips")),
+    ("changes", |facts| facts.reported("changes")),
+    ("deletions", |facts| facts.reported("deletions")),
     ("identities", mesh::identities),
-    ("connections", |facts| facts.of_control_plane("connections", mesh::connections)),
-    ("lost-proxies", |facts| facts.of_control_plane("lost-proxies", |_| Vec::new())),
-    ("configuration", |facts| facts.with_codes("configuration", mesh::configuration)),
-    ("versions", |facts| facts.with_codes("versions", mesh::versions)),
-    ("webhooks", |facts| {
-        facts.with_codes("webhooks", |facts| {
-            of_events::webhooks(facts.events(WEBHOOKS_MISSING), facts.events(WEBHOOKS_RESTORED))
-        })
-    }),
+    ("connections", |facts| facts.reported_or("connections", mesh::connections)),
+    ("lost-proxies", |facts| facts.reported("lost-proxies")),
+    ("configuration", |facts| facts.reported_or("configuration", mesh::configuration)),
+    ("versions", |facts| facts.reported_or("versions", mesh::versions)),
+    ("webhooks", |facts| facts.reported("webhooks")),
     ("retries", |facts| {
-        facts.with_codes("retries", |facts| retries::old_defaults(facts.items("/meshretries")))
+        facts.reported_or("retries", |facts| retries::old_defaults(facts.items("/meshretries")))
     }),
     ("limits", |facts| {
-        facts.with_codes("limits", |facts| limits::old_defaults(facts.items(BREAKERS), facts.items(TIMEOUTS)))
+        facts.reported_or("limits", |facts| limits::old_defaults(facts.items(BREAKERS), facts.items(TIMEOUTS)))
     }),
-    ("rollouts", |facts| facts.of_control_plane("rollouts", |_| Vec::new())),
-    ("calls", |facts| facts.of_control_plane("calls", mesh::unchecked_calls)),
+    ("rollouts", |facts| facts.reported("rollouts")),
+    ("calls", |facts| facts.reported_or("calls", mesh::unchecked_calls)),
 ];
 
 const HEALTH: &str = "/_health";
 const BREAKERS: &str = "/meshcircuitbreakers?name=mesh-circuit-breaker-all-";
 const TIMEOUTS: &str = "/meshtimeouts?name=mesh-timeout-";
-const WEBHOOKS_MISSING: &str = "/events?type=Warning&reason=WebhooksMissing&since=2m";
-const WEBHOOKS_RESTORED: &str = "/events?type=Warning&reason=WebhooksRestored&since=1h";
+const NOT_ISSUED: &str = "/events?type=Warning&reason=CertificateNotIssued&since=1h";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 5] = [
-    "/",
-    HEALTH,
-    "/cluster",
-    "/meshidentities",
-    "/events?type=Warning&reason=CertificateNotIssued&since=1h",
-];
-/// The further paths to fetch from Kuma and from releases before 0.6.
-const OLDER_PATHS: [&str; 13] = [
+const PATHS: [&str; 5] = ["/", HEALTH, "/cluster", "/meshidentities", NOT_ISSUED];
+/// The further paths to fetch from Kuma, which has no health report.
+const KUMA_PATHS: [&str; 6] = [
     "/zones/_overview",
-    "/zones/_applied",
-    "/_in-effect",
-    "/held-removals",
     "/meshtrusts",
     "/meshretries",
     BREAKERS,
     TIMEOUTS,
     "/dataplanes/_overview",
-    "/events?type=Warning&reason=ProxyRefused&since=1h",
-    WEBHOOKS_MISSING,
-    WEBHOOKS_RESTORED,
-    clocks::EVENTS,
 ];
 
-/// Whether an earlier release may answer with "bad request" because it lacks the path, such as a newer reason of events.
+/// Whether Kuma may answer with "bad request" because it lacks the path.
 fn may_be_unknown(path: &str, has_report: bool) -> bool {
-    (OLDER_PATHS.contains(&path) && path != "/dataplanes/_overview") || (!has_report && path.starts_with("/events?"))
+    (KUMA_PATHS.contains(&path) && path != "/dataplanes/_overview") || (!has_report && path == NOT_ISSUED)
 }
 
 /// The input of all checks: API responses and the user's context.
@@ -126,15 +104,11 @@ fn may_be_unknown(path: &str, has_report: bool) -> bool {
 struct Facts {
     /// Responses by path. A path is missing if the control plane does not serve it or the user may not read it.
     answers: BTreeMap<&'static str, Value>,
-    /// The results of the health checks that the control plane runs itself. `None` for Kuma and for earlier Ursa releases, which have no
-    /// such checks.
+    /// The results of the health checks that the control plane runs itself. `None` for Kuma.
     health: Option<HealthReport>,
     cluster: Option<ClusterView>,
-    applied: Option<ZoneSyncStateList>,
-    in_effect: Option<PropagationStatus>,
-    deletions: Option<PendingDeletionList>,
-    /// The events in the responses, by path.
-    events: BTreeMap<&'static str, Vec<EventBody>>,
+    /// The events in the response of [`NOT_ISSUED`].
+    not_issued: Vec<EventBody>,
     /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
     /// The paths that the control plane serves, but that could not be read.
@@ -157,11 +131,11 @@ impl Facts {
             .collect();
         let (mut answers, began) = (BTreeMap::<_, Value>::new(), now_ms());
         let mut unread = Vec::new();
-        for path in PATHS.into_iter().chain(OLDER_PATHS) {
-            if OLDER_PATHS.contains(&path) && answers.get(HEALTH).is_some_and(|report| report["hasCodes"] == true) {
+        for path in PATHS.into_iter().chain(KUMA_PATHS) {
+            if KUMA_PATHS.contains(&path) && answers.contains_key(HEALTH) {
                 break;
             }
-            let is_list = path != "/" && !matches!(path, HEALTH | "/cluster" | "/zones/_applied" | "/_in-effect" | "/held-removals");
+            let is_list = !matches!(path, "/" | HEALTH | "/cluster");
             let answer = match is_list {
                 true => client.list(path, usize::MAX).map(|items| json!({"items": items})),
                 false => client.get(path),
@@ -194,22 +168,14 @@ impl Facts {
 
     /// Builds `Facts` from the API responses. Responses of routes that only Ursa has are also deserialized into their types.
     fn of(answers: BTreeMap<&'static str, Value>) -> Result<Self> {
-        let lists = answers.iter().filter(|(path, _)| path.starts_with("/events?"));
-        let events = lists.map(|(path, list)| Ok((*path, typed(&list["items"])?)));
+        let not_issued = answers.get(NOT_ISSUED).map(|list| typed(&list["items"]));
         Ok(Self {
             health: answers.get(HEALTH).map(typed).transpose()?,
             cluster: answers.get("/cluster").map(typed).transpose()?,
-            applied: answers.get("/zones/_applied").map(typed).transpose()?,
-            in_effect: answers.get("/_in-effect").map(typed).transpose()?,
-            deletions: answers.get("/held-removals").map(typed).transpose()?,
-            events: events.collect::<Result<_>>()?,
+            not_issued: not_issued.transpose()?.unwrap_or_default(),
             answers,
             ..Self::default()
         })
-    }
-
-    fn events(&self, path: &str) -> &[EventBody] {
-        self.events.get(path).map_or(&[], Vec::as_slice)
     }
 
     fn get(&self, path: &str) -> Option<&Value> {
@@ -220,39 +186,17 @@ impl Facts {
         self.get(path).and_then(|list| list["items"].as_array()).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the findings of the health check `name`, which the control plane runs itself. If the control plane runs no health checks,
-    /// calls `fallback` instead.
-    fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
+    /// Returns the control plane's findings of the check `name`. For Kuma, calls `for_kuma` instead.
+    fn reported_or(&self, name: &str, for_kuma: fn(&Self) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
         match self.health {
             Some(_) => self.reported(name),
-            None => fallback(self),
-        }
-    }
-
-    /// Returns the findings of a check that control planes run since 0.6. For an older one, calls `fallback` instead.
-    fn with_codes(&self, name: &str, fallback: fn(&Self) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
-        match self.health.as_ref().is_some_and(|report| report.has_codes) {
-            true => self.reported(name),
-            false => fallback(self),
+            None => for_kuma(self),
         }
     }
 
     fn reported(&self, name: &str) -> Vec<CheckFinding> {
         let all = self.health.iter().flat_map(|report| &report.checks);
         all.filter(|check| check.check == name).map(|check| check.finding.clone()).collect()
-    }
-
-    /// Returns the findings of a check of the control plane itself. An earlier release does not run it, so `fallback` does.
-    fn of_itself(&self, name: &str, fallback: impl FnOnce() -> Option<Vec<CheckFinding>>) -> Vec<CheckFinding> {
-        match self.health.as_ref().is_some_and(|report| report.checks_itself) {
-            true => self.reported(name),
-            false => fallback().unwrap_or_default(),
-        }
-    }
-
-    /// Like [`Facts::of_itself`], for a check of the control plane's nodes.
-    fn of_nodes(&self, name: &str, fallback: impl FnOnce(&ClusterView) -> Vec<CheckFinding>) -> Vec<CheckFinding> {
-        self.of_itself(name, || self.cluster.as_ref().map(fallback))
     }
 
     /// Returns the display name and overview of each resource in the list at `path`.

@@ -20,7 +20,6 @@ const MIB: u64 = 1024 * 1024;
 #[derive(Subcommand, Clone, Debug)]
 pub enum ClusterCommand {
     /// Show the health of the nodes, the leader, and how full the store is
-    #[command(alias = "members", alias = "list")]
     Status {
         #[command(flatten)]
         output: OutputArgs,

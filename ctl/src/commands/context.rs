@@ -40,7 +40,7 @@ pub struct LoginArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub enum ContextCommand {
     /// List the contexts; a star marks the current one
-    #[command(alias = "ls", alias = "get-contexts")]
+    #[command(alias = "get-contexts")]
     List(ShowContextsArgs),
     /// Switch to another context
     #[command(alias = "switch", alias = "use-context")]
@@ -48,7 +48,7 @@ pub enum ContextCommand {
     /// Add a context, as `login` does
     Add(Box<LoginArgs>),
     /// Remove a context
-    #[command(alias = "rm", alias = "delete", alias = "delete-context")]
+    #[command(alias = "delete", alias = "delete-context")]
     Remove(NamedContextArgs),
     /// Print the name of the current context
     #[command(alias = "current-context")]

@@ -69,12 +69,6 @@ impl DenyArgs {
             }
             warn(&shared);
         }
-        let is_earlier_release = found.full_names.is_empty();
-        if is_earlier_release {
-            warn(
-                "this control plane is of an earlier version: its denial replaces the permission, covers only present zones, and ends no HTTP stream",
-            );
-        }
         crate::plan::warn_of_closes(client, &serde_json::json!(found.items));
         if flags.dry_run {
             return pair::print_policies(&found.items, &flags.output);
@@ -87,23 +81,16 @@ impl DenyArgs {
         let service = self.service.as_deref().unwrap_or("all services");
         let written = change.write(client, &format!("denies the calls of {caller} to {service}"))?;
         flags.output.print(change.put)?;
-        if !is_earlier_release {
-            let mesh = flags.place.mesh.as_ref().map(|mesh| format!(" --mesh {mesh}")).unwrap_or_default();
-            note(&line(&format!(
-                "To lift the denial, run `ursactl deny {} --lift{mesh}`.",
-                found.full_names
-            )));
-        }
+        let mesh = flags.place.mesh.as_ref().map(|mesh| format!(" --mesh {mesh}")).unwrap_or_default();
+        note(&line(&format!(
+            "To lift the denial, run `ursactl deny {} --lift{mesh}`.",
+            found.full_names
+        )));
         change.wait(client, &written, flags, Until::All)
     }
 
     fn lift(&self, client: &mut BlockingClient, mesh: &str, names: &[&str]) -> Result<()> {
         let found = pair::policies(client, mesh, names, "lift=true")?;
-        if found.denial.is_empty() {
-            return Err(Error::failed(
-                "this control plane is of an earlier version: lift the denial with `ursactl allow`",
-            ));
-        }
         if !found.denied_by.is_empty() {
             warn(&format!(
                 "{} stays denied by the MeshTrafficPermission {}",

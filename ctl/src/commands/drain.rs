@@ -51,7 +51,7 @@ pub struct DrainStepArgs {
     /// Move all calls at once, without steps and gates
     #[arg(long)]
     now: bool,
-    /// Continue even if a zone is offline, a zone does not support drains (Kuma or an older Ursa), no other zone can take a service's
+    /// Continue even if a zone is offline, a zone does not support drains (Kuma), no other zone can take a service's
     /// calls, a proxy stays behind, or a step has no calls
     #[arg(long)]
     force: bool,

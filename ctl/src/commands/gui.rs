@@ -67,7 +67,7 @@ impl GuiArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.access.resolve()?;
         if self.access.open()?.read_as::<ApiIndex>("/")?.gui.is_empty() {
-            return Err(Error::failed("this control plane has no GUI: it is of an earlier version"));
+            return Err(Error::failed("this control plane has no GUI"));
         }
         let tls = Arc::unwrap_or_clone(tls_config(&context)?);
         let token = (!context.token.is_empty()).then(|| format!("Bearer {}", context.token));

@@ -4,7 +4,7 @@ use hyper::Method;
 use serde_json::json;
 use ursa_api::history::{ChangeWithValues, HistoryEntry, RollbackResult};
 use ursa_ctl_client::client::typed;
-use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use ursa_ctl_client::error::{Error, Result};
 
 use super::apply::{selection, warnings};
 use crate::access::MeshArgs;
@@ -79,13 +79,7 @@ impl HistoryArgs {
         let words = self.namespace.with_stored_name(&mut client, &self.words, &mesh)?;
         let selected = selection(&mut client, &words, &mesh, self.place.mesh.is_some())?;
         let path = format!("/_history?{}{selected}", query.join("&"));
-        let mut list = |more: &str| client.list(&format!("{path}{more}").replace("?&", "?"), self.limit as usize);
-        let found = match list("&skipEmpty=true") {
-            // Releases up to 0.5 refuse this parameter.
-            Err(why) if matches!(why.exit(), FailureExitCode::Failed | FailureExitCode::Usage) => list(""),
-            found => found,
-        };
-        let mut found = found?;
+        let mut found = client.list(&format!("{path}&skipEmpty=true").replace("?&", "?"), self.limit as usize)?;
         found.reverse();
         if self.output.is_data() {
             return self.output.print(&json!({"items": found}));

@@ -102,7 +102,7 @@ impl InspectArgs {
         }
         let rules = client.get(&format!("{path}/_rules"))?;
         let layout = client.get(&format!("{path}/_layout"))?;
-        // This request fails if the proxy is offline, its zone runs an older version, or the user lacks access. In that case the output
+        // This request fails if the proxy is offline, its zone runs Kuma, or the user lacks access. In that case the output
         // lists all services that the proxy may call, taken from the `_layout` response.
         let loaded = client.read_as::<LoadedServices>(&format!("{path}/_destinations")).ok();
         if self.output.is_data() {

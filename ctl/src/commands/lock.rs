@@ -339,7 +339,7 @@ fn missing_mark(scope: Scope<'_>, inventory: &Inventory, stored: &[Value], mesh:
     stored.iter().all(|one| reference(one) != reference(&mark)).then_some(mark)
 }
 
-/// Writes the marks of a namespace that an earlier release has locked. They change no proxy, so they need no rollout.
+/// Writes the marks of a namespace that is locked already. They change no proxy, so they need no rollout.
 fn write_marks(client: &mut BlockingClient, marks: &[Value]) -> Result<()> {
     match marks {
         [] => Ok(()),

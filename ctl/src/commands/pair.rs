@@ -46,7 +46,7 @@ pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], 
         .map_err(|error| Error::new(error.exit(), error.to_string().trim_start_matches("bad request: ")));
     let Some(answer) = answer? else {
         return Err(match client.find(&of_mesh)? {
-            Some(_) => Error::failed("this control plane is of an earlier version: upgrade it, or apply a MeshTrafficPermission"),
+            Some(_) => Error::failed("this control plane is Kuma: apply a MeshTrafficPermission"),
             None => Error::new(FailureExitCode::NotFound, format!("there is no mesh {mesh}")),
         });
     };

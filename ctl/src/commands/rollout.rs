@@ -91,7 +91,6 @@ impl Watch {
         request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
         request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
         let text = request["waves"].as_str().unwrap_or_default();
-        // A control plane of 0.5 takes any wave with the word `rest` for all zones.
         waves::check_form(text).map_err(invalid_waves)?;
         let answer = client.call(Method::POST, path, Some(&request))?.body;
         warnings(&answer);
@@ -187,7 +186,6 @@ impl InWaves {
 #[derive(Subcommand, Clone, Debug)]
 pub enum RolloutCommand {
     /// List the rollouts, or show one with its call statistics. `apply --rollout` starts one
-    #[command(aliases = ["list", "history"])]
     Status(RolloutStatusArgs),
     /// Start no further wave; the rollout is still rolled back if calls get worse
     Pause(RolloutNameArgs),

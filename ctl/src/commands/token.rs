@@ -28,10 +28,9 @@ pub enum TokenCommand {
     #[command(alias = "zone-token")]
     Zone(ZoneTokenArgs),
     /// Issue a token for a proxy
-    #[command(alias = "dataplane-token", alias = "proxy")]
+    #[command(alias = "dataplane-token")]
     Dataplane(DataplaneTokenArgs),
     /// Show the issued tokens, and those that zones and proxies use
-    #[command(alias = "ls")]
     List(list::TokenListArgs),
     /// Revoke a token and its certificates, and disconnect the zone or the proxies that use it
     Revoke(revoke::TokenRevokeArgs),
@@ -175,7 +174,6 @@ impl TokenCommand {
 enum Kind {
     User,
     Zone,
-    #[value(alias = "proxy")]
     Dataplane,
 }
 
@@ -193,7 +191,7 @@ impl From<Kind> for TokenKind {
 fn explain_absence(error: Error) -> Error {
     match error.exit() {
         FailureExitCode::NotFound => {
-            Error::failed("the control plane is Kuma or older than 0.5: edit its revocation list or signing keys, which are secrets")
+            Error::failed("the control plane is Kuma: edit its revocation list or signing keys, which are secrets")
         }
         _ => error,
     }

@@ -127,7 +127,7 @@ impl TrafficArgs {
         else {
             return Ok(());
         };
-        // A control plane of an earlier release lacks this route.
+        // Kuma lacks this route.
         let Some(services) = client.find(&format!("/_health/services?mesh={}", part(mesh)))? else {
             return Ok(());
         };
@@ -415,14 +415,9 @@ fn over_time(history: &History, paint: Paint) -> String {
 
 /// Formats an alarm: what is wrong, since when, why, and what to do.
 fn sentence(incident: &TrafficIncident, paint: Paint) -> String {
-    // A control plane of an earlier release sends the alarm without a description, so build the description here.
-    let plain = incident
-        .summary
-        .is_empty()
-        .then(|| TrafficIncident::without_evidence(incident.alarm.clone()));
     let TrafficIncident {
         summary, reason, advice, ..
-    } = plain.as_ref().unwrap_or(incident);
+    } = incident;
     let colour = if incident.is_acute() { Colour::Red } else { Colour::Yellow };
     let certainty = if incident.alarm.certain { "" } else { "notice: " };
     let since = &incident.since;
@@ -537,16 +532,16 @@ mod tests {
         let picture = json!({"seconds": 60, "total": {"callsPerSecond": 12.4, "failedShare": 0.0004}, "edgeCount": 3, "edges": [{
             "mesh": "m", "from": {"zone": "east", "workload": "shop"}, "to": {"type": "MeshService", "name": "payments", "port": "http", "zone": "west"},
             "callsPerSecond": 8.25, "failedShare": 0.31, "retries": 41, "latency": {"p50": 0.0, "p95": 12.0, "p99": 50.0}, "causes": {"timeouts": 7}}]});
-        let earlier = json!({"mesh": "m", "service": {"type": "MeshService", "name": "payments", "zone": "west"}, "what": "failed", "certain": true,
+        let alarm = json!({"mesh": "m", "service": {"type": "MeshService", "name": "payments", "zone": "west"}, "what": "failed", "certain": true,
             "share": 0.31, "usualShare": 0.02, "callers": [], "callerCount": 0, "callsPerSecond": 1.0, "since": "2026-01-31T14:02:11Z",
-            "cause": {"revision": 840, "after": 839, "score": 1.0, "touched": 1, "worse": 1}});
-        let mut explained = earlier.clone();
+            "summary": "Calls to payments fail", "reason": "Because of revision 840", "advice": "See it"});
+        let mut explained = alarm.clone();
         (explained["certain"], explained["summary"], explained["reason"]) =
             (json!(false), json!("Calls to a\u{1b}[2J fail"), json!("It is so"));
-        let shown = shown(&picture, &json!({"alarms": [earlier, explained]}), 20, Paint(false)).unwrap();
+        let shown = shown(&picture, &json!({"alarms": [alarm, explained]}), 20, Paint(false)).unwrap();
         let expected = [
-            "Calls to payments in west fail: 31%, usually 2.0%, since 14:02:11 UTC",
-            "Most likely because of revision 840\n  -> See it: `ursactl diff --from 839 --to 840`",
+            "Calls to payments fail, since 14:02:11 UTC",
+            "Because of revision 840\n  -> See it",
             "notice: Calls to a\\u{1b}[2J fail",
             "\n  It is so\n",
             "12 calls/s, <0.1% failed, 0% refused, in the last 60 seconds",

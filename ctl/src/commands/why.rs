@@ -157,7 +157,7 @@ fn explain(client: &mut BlockingClient, mesh: &str, caller: &str, service: &str)
     match client.find(&path(mesh, caller, service))? {
         Some(answer) => Ok(answer),
         None => match client.find(&format!("/meshes/{}", part(mesh)))? {
-            Some(_) => Err(Error::failed("this control plane cannot say why: it is of an earlier version")),
+            Some(_) => Err(Error::failed("this control plane cannot say why: it is Kuma")),
             None => Err(Error::new(FailureExitCode::NotFound, format!("there is no mesh {mesh}"))),
         },
     }
@@ -166,11 +166,7 @@ fn explain(client: &mut BlockingClient, mesh: &str, caller: &str, service: &str)
 /// Formats an answer: the headline, the steps from the worst to the best, and the resources that would help.
 fn text(answer: &ExplanationBody) -> Result<String> {
     let (width, paint) = (width(), Paint::stdout());
-    // A control plane of an earlier version sends no headline.
-    let mut answer = match answer.headline.is_empty() {
-        true => ExplanationBody::of(answer.steps.clone()),
-        false => answer.clone(),
-    };
+    let mut answer = answer.clone();
     let colour = match answer.outcome {
         PredictedCallOutcome::Works => Colour::Green,
         PredictedCallOutcome::MayFail | PredictedCallOutcome::Unknown => Colour::Yellow,
@@ -237,7 +233,7 @@ mod tests {
 
     #[test]
     fn explanation_begins_with_the_cause_and_ends_with_what_would_help() {
-        let text = |answer: &Value| text(&typed(answer).unwrap());
+        let text = |answer: &Value| text(&ExplanationBody::of(typed(&answer["steps"]).unwrap()));
         let step = |verdict: &str, message: &str| json!({"step": "name", "verdict": verdict, "message": message});
         let mut refused = step("failed", "nobody lets it in");
         refused["example"] = json!({"type": "MeshTrafficPermission", "name": "a"});

@@ -36,7 +36,6 @@ pub struct ZonesArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub enum ZoneCommand {
     /// Show the zones: whether they are connected and have the newest changes
-    #[command(alias = "ls")]
     List(ZonesArgs),
     /// Print a single-use token. With it, `ursactl vm install` sets up a machine as a zone
     Enroll(ZoneEnrollArgs),

@@ -17,12 +17,9 @@ pub struct MockApi {
     pub revision: u64,
     /// Whether the mock accepts several resources in one changeset.
     pub has_changesets: bool,
-    /// The rollouts of the mesh `default`, or `None` to simulate a control plane without rollouts. The mock never rejects a write because
-    /// of a rollout, like earlier Ursa releases.
+    /// The rollouts of the mesh `default`, or `None` to simulate a control plane without rollouts. A write with `force=true` ends them.
     pub rollouts: Option<Vec<Value>>,
-    /// Whether a write with `force=true` ends the rollouts.
-    pub aborts: bool,
-    /// Whether the mock cannot say what proxies run, like releases before 0.5.
+    /// Whether the mock cannot say what proxies run, like Kuma.
     pub lacks_in_effect: bool,
     /// Prepared responses. The mock returns them, in order, for the first requests that it receives, regardless of method and path.
     pub first: Vec<(StatusCode, Value)>,
@@ -79,7 +76,7 @@ pub async fn answer(State(api): State<SharedMockApi>, method: Method, uri: Uri, 
         )
             .into_response()
     };
-    if api.aborts && uri.query() == Some("force=true") {
+    if api.rollouts.is_some() && uri.query() == Some("force=true") {
         api.rollouts = Some(Vec::new());
     }
     let (status, value) = match (method.as_str(), path.as_str()) {

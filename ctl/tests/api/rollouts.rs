@@ -24,23 +24,11 @@ fn rolling_out() -> (CtlFixture, String) {
 #[test]
 fn forced_apply_rewrites_only_the_resource_under_rollout() {
     let (bed, file) = rolling_out();
-    bed.api.lock().unwrap().aborts = true;
     let done = bed.run(&["apply", "-f", &file, "--force"]);
     assert_eq!((done.code, done.out.matches("unchanged").count()), (0, 3), "{}", done.err);
     assert!(done.out.contains("MeshTimeout default/b restored"), "{}", done.out);
     let paths: Vec<String> = bed.seen("PUT").into_iter().map(|(path, _)| path).collect();
     assert_eq!(paths, ["/meshes/default/meshtimeouts/b?force=true"]);
-}
-
-#[test]
-fn forced_apply_fails_if_the_rollout_is_not_aborted() {
-    let (bed, file) = rolling_out();
-    let done = bed.run(&["apply", "-f", &file, "--force"]);
-    assert!(
-        done.code == 1 && done.err.contains("`ursactl rollout abort of-b --mesh default`"),
-        "{}",
-        done.err
-    );
 }
 
 #[test]

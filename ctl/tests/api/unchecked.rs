@@ -150,7 +150,7 @@ fn check_names_a_part_that_it_may_not_read() {
         &[
             json!({}),
             json!({}),
-            json!({"verdict": "ok", "zones": [], "checks": [], "hasCodes": true}),
+            json!({"verdict": "ok", "zones": [], "checks": []}),
             json!(403),
         ],
     );

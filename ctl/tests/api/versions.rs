@@ -79,8 +79,8 @@ fn upgrade_check_asks_to_repeat_only_the_permissions_that_deny() {
         let responses = [("/cluster", json!({})), ("/meshtrafficpermissions", permissions)];
         let responses = responses.map(|(path, body)| (path.to_owned(), body));
         bed.api.lock().unwrap().resources.extend(responses);
-        let done = bed.run(&["upgrade", "check", "--from", "0.6"]);
-        let shown = ["Repeat each", "A loss of access"].map(|text| done.out.contains(text));
+        let done = bed.run(&["upgrade", "check", "--from", "0.7"]);
+        let shown = ["Repeat each", "Give a token"].map(|text| done.out.contains(text));
         assert_eq!((done.code, shown), (0, [is_asked, true]), "{}{}", done.out, done.err);
     }
 }

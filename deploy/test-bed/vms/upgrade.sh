@@ -162,8 +162,6 @@ for name in "${services[@]}"; do
   check "$name is upgraded" "its connections stay open.*Version 1.1.0 runs.*exit 0" on "$name" ursactl vm upgrade /root/1.1.0.tar.gz
   check "stores its configuration on the disk" "exit 0" comes has_stored "$name"
   check "and goes back" "its connections stay open.*Version 1.0.0 runs again.*exit 0" on "$name" ursactl vm rollback
-  # Release 0.6 would not keep the file up to date.
-  [ "$(release "$old")" != 0.6 ] || check "which deletes the file" "exit 2" has_stored "$name"
 done
 judge_lookups "no DNS query has failed in the upgrades and rollbacks"
 check "the last release stages the new one" "Version 1.1.0 is staged.*exit 0" stage 1.1.0

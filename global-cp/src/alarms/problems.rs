@@ -337,13 +337,13 @@ impl Observation {
         let this = own.cluster.as_ref().map(|cluster| cluster.node_id);
         let mut checks = plane::of(own, now);
         checks.retain(|one| one.check != "members" && !NodeReport::CHECKS.contains(&one.check.as_str()));
-        let mut all = Vec::from_iter(checks.iter().map(|check| of_check(check, &["global"], None)));
+        let mut all = Vec::from_iter(checks.iter().map(|check| of_check(check, None)));
         nodes.extend(this.map(|id| (id, NodeReport::new(BTreeSet::new(), own, now))));
         for (id, report) in nodes {
             all.extend(report.checks.into_iter().map(|mut check| {
                 check.finding.subject = FindingSubject::named("Node", &id.to_string());
                 check.finding.message.insert_str(0, &format!("At global node {id}: "));
-                of_check(&check, &["global"], Some(Source::Node(id)))
+                of_check(&check, Some(Source::Node(id)))
             }));
         }
         self.problems.extend(joined(all));
@@ -365,27 +365,22 @@ impl Observation {
 /// Returns one problem for each code, mesh, zone and namespace of the findings that are sent.
 pub(super) fn of_checks(of_mesh: &[NamedCheckResult], zones: &[ZoneChecks]) -> Vec<Problem> {
     let is_whole = |check: &&NamedCheckResult| check.finding.verdict >= CheckStatus::Warning && !ITEMIZED.contains(&check.check.as_str());
-    // A zone before 0.6 names no subjects, so its finding would repeat that of the global control plane in an alarm of its own.
-    let is_news = |check: &&NamedCheckResult| {
-        let is_alike = |own: &NamedCheckResult| own.check == check.check && own.finding.verdict >= check.finding.verdict;
-        !check.finding.code.is_empty() || !of_mesh.iter().any(is_alike)
-    };
-    let mut all = Vec::from_iter(of_mesh.iter().filter(is_whole).map(|check| of_check(check, &["check", ""], None)));
+    let mut all = Vec::from_iter(of_mesh.iter().filter(is_whole).map(|check| of_check(check, None)));
     for ZoneChecks { zone, of_mesh, own, .. } in zones {
-        let shared = of_mesh.iter().filter(is_whole).filter(is_news).map(|check| (check.clone(), ""));
+        let shared = of_mesh.iter().filter(is_whole).map(|check| (check.clone(), ""));
         for (mut check, place) in shared.chain(own.iter().map(|check| (check.clone(), zone.as_str()))) {
             if !place.is_empty() {
                 check.finding.subject.zone.clone_from(zone);
             }
             check.finding.message.insert_str(0, &format!("In zone {zone}: "));
-            all.push(of_check(&check, &["check", place], Some(Source::Checks(zone.clone()))));
+            all.push(of_check(&check, Some(Source::Checks(zone.clone()))));
         }
     }
     joined(all)
 }
 
-/// Returns the problem for one finding. `earlier` and the check's name are the root that 0.5 gave it, so an upgrade resolves no alarm.
-fn of_check(check: &NamedCheckResult, earlier: &[&str], source: Option<Source>) -> Option<Problem> {
+/// Returns the problem for one finding.
+fn of_check(check: &NamedCheckResult, source: Option<Source>) -> Option<Problem> {
     let (code, about) = (check.code().to_owned(), &check.finding.subject);
     let root = Subject::of(&["finding", &code, &about.mesh, &about.zone, &about.namespace]);
     let mut problem = Problem::of_finding(
@@ -397,7 +392,6 @@ fn of_check(check: &NamedCheckResult, earlier: &[&str], source: Option<Source>) 
         },
         &[],
     )?;
-    problem.subjects.insert(Subject::of(&[&earlier.join("\0"), &check.check]));
     problem.sources.extend(source);
     problem.remember(&[&about.kind, &about.name]);
     Some(problem)

@@ -327,15 +327,6 @@ fn each_mesh_has_its_own_alarm_and_new_subjects_renotify() {
 }
 
 #[test]
-fn upgrade_does_not_resolve_an_open_check_alarm() {
-    let mut chat = Chat::new();
-    let earlier = Problem::new("Check", AlarmSeverity::Critical, Subject::of(&["check", "", "guards"]), "old", "");
-    chat.during(70, &observed(vec![earlier]));
-    let finding = CheckFinding::new(CheckStatus::Failed, "new", "").about(FindingSubject::mesh("default"));
-    assert!(chat.during(300, &checked(vec![finding])).iter().all(|line| line == "Critical: new"));
-}
-
-#[test]
 fn alarm_that_gets_worse_is_sent_again_and_loses_its_acknowledgement() {
     let bad = |what, share, summary: &str| {
         let mut incident = fails("pay");

@@ -38,7 +38,7 @@ pub struct OnCallAlarm {
     pub acknowledged: Option<AlarmAcknowledgement>,
     /// The receivers that have accepted a notification about the alarm.
     pub notified: Vec<String>,
-    /// The newest notifications that receivers have accepted, oldest first. A release before 0.7 does not record them.
+    /// The newest notifications that receivers have accepted, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notifications: Vec<SentNotification>,
     /// The evidence for the state, such as the calls that have succeeded. It is absent if the summary says all.

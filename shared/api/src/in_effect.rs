@@ -27,13 +27,12 @@ pub struct PropagationStatus {
     pub zones: Vec<ZonePropagation>,
     /// The connected zones that have not stored the revision yet, or that are too busy to answer. Ask again.
     pub waiting_for: Vec<String>,
-    /// The zones that cannot say what their proxies run, such as offline zones and zones of an older version.
+    /// The zones that cannot say what their proxies run, such as offline zones and Kuma's zones.
     pub unknown: Vec<MissingZone>,
     /// A sentence for each resource of the revision that a zone refuses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<String>,
-    /// For each zone, the proxies that the change may affect, but that cannot be asked. They are not in `affected`. Releases before 0.6
-    /// lack this field.
+    /// For each zone, the proxies that the change may affect, but that cannot be asked. They are not in `affected`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreached: Option<BTreeMap<String, ProxySample>>,
 }

@@ -1,7 +1,7 @@
 //! Chooses the key that signs proxy tokens, and creates and removes a zone's own keys.
 //!
 //! A zone that lacks the private half of the global's newest key creates its own key when it first signs a token. That key has the number
-//! of the global's key, so a token's key id means the same step of a rotation everywhere. Its name is one that 0.5 reads too.
+//! of the global's key, so a token's key id means the same step of a rotation everywhere.
 
 use tokio::sync::Mutex;
 use ursa_model::{

@@ -61,10 +61,10 @@ pub struct HealthReport {
     pub checks: Vec<NamedCheckResult>,
     /// The health of each zone. Empty at a zone control plane.
     pub zones: Vec<NamedHealth>,
-    /// Whether `checks` includes the checks of the control plane's nodes, disk, pending deletions and identities. Earlier releases lack them.
+    /// Whether `checks` includes the checks of the control plane's nodes, disk, pending deletions and identities. `ursactl` 0.7 reads it.
     #[serde(default)]
     pub checks_itself: bool,
-    /// Whether the findings have codes, and include all checks that need no client. Releases before 0.6 leave some to `ursactl`.
+    /// Always true: the findings have codes, and include all checks that need no client. `ursactl` 0.7 reads it.
     #[serde(default)]
     pub has_codes: bool,
     /// The zones whose own checks are not known.
@@ -138,7 +138,7 @@ impl NamedCheckResult {
         })
     }
 
-    /// Returns the finding's code. For a finding of a release before 0.6, that is the name of its check.
+    /// Returns the finding's code. For a passing finding without one, that is the name of its check.
     pub fn code(&self) -> &str {
         if self.finding.code.is_empty() {
             &self.check
@@ -226,9 +226,7 @@ pub fn zones(zones: &[NamedHealth]) -> Vec<CheckFinding> {
             INGRESS_ADVICE,
         )
         .code(FindingCode::IngressDown),
-        _ if health.disabled || ursa_model::older_messages::is_disabled_zone(&health.reason) => {
-            CheckFinding::new(CheckStatus::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it")
-        }
+        _ if health.disabled => CheckFinding::new(CheckStatus::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it"),
         _ => {
             let since = health.since.as_ref().map(|since| format!(" at {since}")).unwrap_or_default();
             let message = format!(

@@ -1,10 +1,7 @@
 //! The input of the diagnosis: resources, traffic and events.
 
-use ursa_model::{Kind, Kri, Labels, Resource, Timestamp, hash::is_hashed_from, labels, older_messages};
-use ursa_state::{
-    ResourceCatalog,
-    events::{EventDetails, StoredEvent},
-};
+use ursa_model::{Kind, Kri, Labels, Resource, Timestamp, hash::is_hashed_from, labels};
+use ursa_state::{ResourceCatalog, events::StoredEvent};
 use ursa_traffic::{
     CallCounts, CalledServicePort, CallingWorkload, TrafficEdge, TrafficWindow,
     picture::MissingZone,
@@ -64,11 +61,7 @@ pub struct LostProxy {
 
 impl From<StoredEvent> for LostProxy {
     fn from(event: StoredEvent) -> Self {
-        let details = event.details.unwrap_or_else(|| EventDetails {
-            workload: older_messages::lost_workload(&event.message).unwrap_or_default().to_owned(),
-            ingress: older_messages::is_lost_ingress(&event.message),
-            ..EventDetails::default()
-        });
+        let details = event.details.unwrap_or_default();
         Self {
             mesh: event.subject.mesh,
             name: event.subject.name,

@@ -40,7 +40,7 @@ pub struct CheckFinding {
     /// The action that the user should take. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
-    /// The kind of problem, such as `zone-offline`. A passing finding may have none, and releases before 0.6 send none.
+    /// The kind of problem, such as `zone-offline`. A passing finding may have none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub code: String,
     #[serde(default, skip_serializing_if = "FindingSubject::is_empty")]

@@ -137,7 +137,7 @@ fn same_identities(all: &[HiddenZone]) -> Option<CheckFinding> {
     ))
 }
 
-/// Warns about zones that run an older version. Such a zone treats a relay zone and the hidden zones behind it as one endpoint, so it
+/// Warns about zones that run Kuma. Such a zone treats a relay zone and the hidden zones behind it as one endpoint, so it
 /// cannot balance calls between them. The warning appears only if a MeshMultiZoneService has instances in several zones behind that
 /// endpoint.
 fn unbalanced(evidence: &IncidentEvidence, mesh: &str, all: &[HiddenZone]) -> Option<CheckFinding> {

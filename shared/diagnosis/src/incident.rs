@@ -154,16 +154,6 @@ impl TrafficIncident {
         }
     }
 
-    /// Creates an incident from an alarm alone. Use it when the control plane sent no explanation.
-    pub fn without_evidence(alarm: TrafficAlarm) -> Self {
-        let mut incident = Self::new(alarm);
-        match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, "")) {
-            Some((reason, advice)) => incident.explain(IncidentCauseKind::Change, &reason, advice),
-            None => incident.explain(IncidentCauseKind::Unknown, "no configuration change matches", ""),
-        }
-        incident
-    }
-
     /// Whether the incident is a confirmed alarm, rather than a notice, and its calls are still bad.
     pub fn is_acute(&self) -> bool {
         self.alarm.certain && self.alarm.recovering.is_none() && self.alarm.unknown.is_none()

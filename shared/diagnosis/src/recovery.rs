@@ -1,6 +1,6 @@
 //! Decides whether an alarm that no zone reports any more is over.
 //!
-//! A zone forgets its alarms with its data folder, and a zone before 0.6 ends them when the calls stop. So the global control plane keeps
+//! A zone forgets its alarms with its data folder. So the global control plane keeps
 //! each alarm's [`AlarmBaseline`], and needs good calls as well.
 
 use std::collections::{BTreeMap, BTreeSet};

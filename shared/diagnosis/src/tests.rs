@@ -110,26 +110,6 @@ fn failure_is_not_hidden_by_many_warnings() {
 }
 
 #[test]
-fn lost_proxy_message_is_parsed_only_without_event_details() {
-    use ursa_state::events::{EventDetails, EventReason, EventSubject, NewEvent, StoredEvent};
-    let read = |report| {
-        let lost = LostProxy::from(StoredEvent::new(1, 1, report));
-        (lost.workload, lost.ingress)
-    };
-    let older = NewEvent::new(
-        EventReason::ProxyLost,
-        EventSubject::default(),
-        "the zone ingress of workload gate at 192.0.2.9 ended",
-    );
-    assert_eq!(read(older.clone()), ("gate".to_owned(), true));
-    let details = EventDetails {
-        workload: "web".to_owned(),
-        ..EventDetails::default()
-    };
-    assert_eq!(read(older.with_details(details)), ("web".to_owned(), false));
-}
-
-#[test]
 fn zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
     let mut mesh = mesh();
     let mut lost = evidence(&mesh);

@@ -11,6 +11,6 @@ export function useLost(mesh) {
     lost: { time },
     health: { state: 'offline', reason: `${message}; lost`, since: time },
   }));
-  // An older control plane does not have this route.
+  // The answer for an unknown mesh is 404.
   return { lost, total: answer?.total ?? 0, error: error?.status === 404 ? undefined : error };
 }

@@ -9,7 +9,6 @@ const Field = ({ field: { path, before, after } }) => html`${`  ${path}\n`}${bef
   after && html`<span class="added">${`  + ${after}\n`}</span>`}`;
 
 const Closes = ({ closes, count: all }) => {
-  if (!closes) return html`<p class="problem warning">It is not known whether connections close: the zone has an older version.</p>`;
   if (!closes.length) return html`<p class="quiet">No connection closes.</p>`;
   return html`${closes.map(({ listener, port, only, reason }) => html`<p class="problem warning">Closes the connections at port ${port} (${listener})${
     only.length ? ` for ${only.join(', ')}` : ''}: ${reason}.</p>`)}${

@@ -27,7 +27,7 @@ pub struct LoadedServices {
     pub on_demand: bool,
     /// The loaded services, except those of `widelyPermitted`.
     pub items: Vec<LoadedService>,
-    /// The services that the proxy has only because a permission allows a group of callers, or a group of services. Since 0.7.
+    /// The services that the proxy has only because a permission allows a group of callers, or a group of services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub widely_permitted: Vec<LoadedService>,
 }

@@ -18,8 +18,8 @@ use crate::{host, stored, token};
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
 /// Maximum drain time. A value of more than a day is probably a typo, and is rejected.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
-/// A link in the working folder that names the state folder. The package creates it for a sidecar that restarts hot from a release before
-/// 0.7, and so lacks `$STATE_DIRECTORY` (`deploy/vm/scripts/installed.sh`).
+/// A link in the working folder that names the state folder. The package of 0.7 has created it for sidecars without `$STATE_DIRECTORY`.
+/// Such a sidecar lacks that variable through every hot restart, and its stored configuration must not become stale.
 const STATE_LINK: &str = "state";
 
 /// Settings of one proxy.

@@ -160,7 +160,7 @@ impl HotRestart {
     pub(crate) async fn prepare(&self, envoy: &Path, work_dir: &Path, zone_knows: bool) -> Result<HotRestartEpoch, Error> {
         let own = envoy::hot_restart_version(envoy).await.unwrap_or_default();
         match &*self.replaced.lock() {
-            Some(_) if !zone_knows => return Err(Error::Impossible("the zone control plane is older than 0.5".to_owned())),
+            Some(_) if !zone_knows => return Err(Error::Impossible("the zone control plane is Kuma".to_owned())),
             Some((_, theirs)) if *theirs != own => {
                 let why = format!("the old Envoy has the --hot-restart-version {theirs:?}, and the new one has {own:?}");
                 return Err(Error::Impossible(why));

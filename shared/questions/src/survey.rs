@@ -46,7 +46,7 @@ pub struct ZoneChangePlan {
     /// Hash of all configuration differences and of the workloads that they affect. It stays the same when a workload gets more or fewer
     /// proxies.
     pub digest: String,
-    /// Whether the zone ends the WebSockets and gRPC streams of a caller that loses its permission. A zone before 0.7 leaves them open.
+    /// Always true: the zone ends the streams of a caller that loses its permission. `ursactl` 0.7 warns without it.
     pub closes_streams: bool,
 }
 
@@ -66,9 +66,8 @@ pub struct ProxyGroup {
     pub resource_count: usize,
     /// Warnings that the change would newly cause. Each names a part that would be left out of these proxies' configurations.
     pub warnings: Vec<String>,
-    /// The listeners at which the change would close open connections. It is `None` if the zone is too old to tell.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub closes: Option<Vec<ClosedConnections>>,
+    /// The listeners at which the change would close open connections.
+    pub closes: Vec<ClosedConnections>,
     pub close_count: usize,
 }
 

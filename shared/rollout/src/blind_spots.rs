@@ -64,7 +64,7 @@ pub(crate) fn find(rollout: &ActiveRollout, scope: &RolloutScope, sample: &Traff
     edges().find_map(|(edge, counts)| match protocols.get(&edge.to)?.as_str() {
         "http" => None,
         protocol if counts.classified * 2 < counts.calls() => Some(format!(
-            "Ursa cannot see whether {protocol} calls {} fail: their sidecar is kuma-dp or an earlier release",
+            "Ursa cannot see whether {protocol} calls {} fail: their sidecar is kuma-dp",
             title(edge)
         )),
         "http2" | "grpc" => None,

@@ -22,7 +22,7 @@ pub(crate) struct Effect {
     zones: Vec<ZonePropagation>,
     /// Zones that can answer, but did not this time.
     silent: Vec<MissingZone>,
-    /// Zones that cannot answer, because they are offline or of an older version.
+    /// Zones that cannot answer, because they are offline or run Kuma.
     unknown: Vec<MissingZone>,
 }
 
@@ -60,7 +60,7 @@ impl Effect {
             wait_ms: 0,
         };
         let ZoneReplies { zones, missing } = ZoneReplies::<ZonePropagation>::ask(respondent, question).await;
-        // A zone that applies exact queries also knows the question. So its silence must not count as that of an older zone.
+        // A zone that applies exact queries also knows the question. So its silence must not count as that of Kuma.
         let mut able = BTreeSet::new();
         if !missing.is_empty() {
             let query = TrafficQuery {
@@ -107,7 +107,7 @@ impl Effect {
         let unknown = self.unknown.iter().map(|one| &*one.zone);
         match some_of(unknown.filter(|zone| is_wanted(zone))) {
             zones if zones.is_empty() => zones,
-            zones => format!("; it is not known whether the proxies in {zones} run it (offline, or an older version)"),
+            zones => format!("; it is not known whether the proxies in {zones} run it (offline, or Kuma)"),
         }
     }
 }

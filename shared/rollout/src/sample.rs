@@ -38,9 +38,9 @@ pub struct TrafficSample {
     pub(crate) missing: Vec<MissingZone>,
     /// The edges that have open connections.
     pub(crate) open: BTreeSet<TrafficEdge>,
-    /// How much of the period the callers have reported. Zones of an older version do not say it.
+    /// How much of the period the callers have reported.
     pub(crate) reported: BTreeMap<TrafficEdge, TrafficReportCoverage>,
-    /// The failed TLS handshakes at each port. Sidecars and zones of an older version do not count them.
+    /// The failed TLS handshakes at each port. Kuma's sidecars do not count them.
     pub(crate) failed_handshakes: BTreeMap<TrafficEdge, u64>,
 }
 

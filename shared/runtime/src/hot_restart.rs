@@ -37,7 +37,7 @@ pub fn is_offered(work_dir: &Path) -> bool {
 /// Asks the sidecar with this working folder for a hot restart, and blocks until it has answered.
 pub fn request(work_dir: &Path) -> HotRestartOutcome {
     let Ok(mut socket) = UnixStream::connect(work_dir.join(SOCKET)) else {
-        return HotRestartOutcome::Impossible("it does not run, is older than 0.5, or lacks the flag --hot-restart".to_owned());
+        return HotRestartOutcome::Impossible("it does not run, or lacks the flag --hot-restart".to_owned());
     };
     let mut exchange = || -> io::Result<HotRestartOutcome> {
         socket.set_read_timeout(Some(TIMEOUT * 2))?;

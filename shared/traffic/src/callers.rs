@@ -62,7 +62,7 @@ pub struct CallerHistoryRecord {
     at: u64,
     /// For each edge and identity: [`TrafficEdge::names`], the caller's SPIFFE ID or an empty text, and the time of the last call.
     edges: Vec<([String; 9], String, u64)>,
-    /// The indexes of the `edges` on which no call has worked. Releases before 0.7 drop them, so that every edge counts as working.
+    /// The indexes of the `edges` on which no call has worked.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     never_worked: BTreeSet<usize>,
     /// The periods in which the zone has counted calls. Set only in record 0.

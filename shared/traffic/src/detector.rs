@@ -132,7 +132,7 @@ pub struct EdgeAnomaly {
     pub since: u64,
     /// The share of bad calls that the tests expect, from 0 to 1. It is an estimate, which also depends on the rest of the mesh.
     pub usual: f64,
-    /// The share of bad calls that was counted before the trouble. `None` if no call was counted, or in a zone before 0.7.
+    /// The share of bad calls that was counted before the trouble. `None` if no call was counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured: Option<f64>,
     /// Share of bad calls since the trouble began.

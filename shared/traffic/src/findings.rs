@@ -42,7 +42,7 @@ pub struct DegradationReport {
     /// The recent deploys of this zone's workloads, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deploys: Vec<WorkloadDeploy>,
-    /// The requests that this zone's proxies have answered themselves. `None` if they are not known, as in a zone before 0.6.
+    /// The requests that this zone's proxies have answered themselves. `None` if they are not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intercepted: Option<Vec<InterceptedRequests>>,
 }
@@ -121,7 +121,7 @@ pub struct DegradedEdge {
     /// The period that `counts` covers, in seconds. `None` means one minute.
     #[serde(default)]
     pub seconds: Option<u64>,
-    /// The zone's record of the caller. It is empty in a zone before 0.7.
+    /// The zone's record of the caller.
     #[serde(default)]
     pub caller: CallerRecord,
 }

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use crate::edge::TrafficEdge;
 
-/// A report has a listener's failed handshakes under this name, followed by the listener's port. An older zone ignores such a name.
+/// A report has a listener's failed handshakes under this name, followed by the listener's port.
 pub const PREFIX: &str = "failed_handshakes_";
 
 /// Maximum number of ports whose failed handshakes are counted.

@@ -24,7 +24,7 @@ pub struct TrafficQuery {
     /// Matches the zone of the caller or of the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// A service, or a workload that calls, as `[ZONE/]NAME[.NAMESPACE][:PORT]`. A zone before 0.7 knows only `NAME`.
+    /// A service, or a workload that calls, as `[ZONE/]NAME[.NAMESPACE][:PORT]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// Name of the workload that calls.
@@ -48,7 +48,7 @@ pub struct TrafficQuery {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub exact: bool,
     /// Also asks for the edges that the zone remembers without counts ([`crate::callers`]). [`TrafficWindow::seconds`] is then the time in which
-    /// the zone has counted calls, and no basis for rates. A zone of an older version ignores it.
+    /// the zone has counted calls, and no basis for rates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub remembered: bool,
     /// The ServiceAccounts of callers, which `service` and `from` match too. Each control plane fills them in for itself.

@@ -19,7 +19,7 @@ pub mod top;
 /// The route of the admin query with which a zone asks a sidecar. The query string is a percent-encoded [`TapRequest`] in JSON.
 pub const ROUTE: &str = "/ursa/tap";
 /// The start of [`TappedCall::instance`] if only the zone of the instance is known.
-/// This prefix is part of the protocol: the zones of 0.5 send it, and a global control plane reads it.
+/// This prefix is part of the protocol: zones send it, and a global control plane reads it.
 pub const INGRESS_OF: &str = "the ingress of ";
 /// Seconds without a request after which a sidecar ends a tap.
 pub const LEASE_SECONDS: u64 = 6;

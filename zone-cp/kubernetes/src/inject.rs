@@ -322,15 +322,8 @@ pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: i64) -> (Co
     // No application runs beside this proxy, so its SIGTERM comes in time to start the drain.
     proxy.lifecycle.get_or_insert_default().pre_stop = Some(containers::stop_delay(stop_delay));
     let spire = sidecar.spire.then(|| containers::mount_spire(&mut proxy));
-    // A changed template restarts a Gateway, so one that is pinned to an image without the feature keeps its template.
-    let is_unchanged = sidecar.store_config && is_before_0_7(&sidecar.image);
-    let state = (!is_unchanged).then(|| containers::mount_state(&mut proxy, sidecar)).flatten();
+    let state = containers::mount_state(&mut proxy, sidecar);
     (proxy, containers::volumes().into_iter().chain(spire).chain(state).collect())
-}
-
-/// Whether the tag of an image names a release before 0.7. The chart's `ingress.yaml` has the same rule.
-fn is_before_0_7(image: &str) -> bool {
-    (1..7).any(|minor| image.contains(&format!(":0.{minor}.")))
 }
 
 fn uses_spire(pod: &Pod, sidecar: &Sidecar) -> Result<bool, Error> {
@@ -415,7 +408,7 @@ pub(super) fn trusted_ca(pod: &Pod) -> Option<&str> {
     variable(sidecar_of(pod)?, CA_VARIABLE)
 }
 
-/// Returns the image that the zone gave a sidecar. Releases before 0.6 did not record it.
+/// Returns the image that the zone gave a sidecar. Kuma's sidecars have no such record.
 pub(super) fn injected_image(sidecar: &Container) -> Option<&str> {
     variable(sidecar, IMAGE_VARIABLE)
 }

@@ -74,11 +74,10 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Service;
-use kube::{Api, Client, Config as ClientConfig};
+use kube::{Client, Config as ClientConfig};
 use ursa_model::ZoneName;
 use ursa_plane::{ControlPlaneProcess, ProcessConfig};
-use ursa_runtime::{lease::within, tasks::ExitStatus, tls::ServerTls};
+use ursa_runtime::{tasks::ExitStatus, tls::ServerTls};
 
 use self::active::{Active, Candidate};
 pub use self::{
@@ -96,8 +95,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Name of the Service that sidecars call. It does not depend on the Helm release, because Pods outlive a reinstall under another release name.
 const SERVICE: &str = "ursa-zone-cp";
-/// Timeout of the startup check that [`SERVICE`] exists.
-const ASKED: Duration = Duration::from_secs(5);
 
 /// A handle to the Kubernetes cluster in which this program runs. It exists only while this Pod is the active control plane.
 pub struct KubeCluster {
@@ -122,16 +119,6 @@ fn url(config: &Config, service: &str) -> String {
     format!("https://{}:5678", config.host(service))
 }
 
-/// Whether the Service [`SERVICE`] selects the active Pod. An older chart creates that Service only if the release is called `ursa`.
-async fn has_service(client: &Client, config: &Config) -> bool {
-    let services: Api<Service> = Api::namespaced(client.clone(), &config.namespace);
-    let Ok(Ok(Some(service))) = within(ASKED, services.get_opt(SERVICE)).await else {
-        return false;
-    };
-    let selector = service.spec.and_then(|spec| spec.selector).unwrap_or_default();
-    selector.get(active::LABEL) == Some(&config.service)
-}
-
 impl Replica {
     async fn new(client: &Client, config: &Config, host: &ProcessConfig) -> Result<Self> {
         let names = [config.host(&config.webhook_service()), config.host(&config.service)];
@@ -149,17 +136,12 @@ impl Replica {
             zone: host.zone.clone().unwrap_or_default(),
             group: config.group(),
         };
-        let service = if has_service(client, config).await {
-            SERVICE
-        } else {
-            &config.service
-        };
         let sidecar = inject::Sidecar {
             image: config.sidecar_image.clone(),
             pull_secrets: config.sidecar_pull_secrets.clone(),
             user: inject::platform::DEFAULT_USER,
             control_plane_ip: None,
-            control_plane: url(config, service),
+            control_plane: url(config, SERVICE),
             zone: place.zone.clone(),
             spire: config.spire,
             virtual_ips: config.virtual_ips,
@@ -261,7 +243,7 @@ impl KubeCluster {
                 host,
             );
             let Replica { place, sidecar, .. } = &self.replica;
-            let access = watch::Access::of_chart(Path::new(watch::GRANTED_KINDS), zone.as_str(), host.events.clone())?;
+            let access = watch::Access::new(zone.as_str(), host.events.clone());
             let user_objects = mirror::start(&self.client, &access, place.clone(), self.active.until(), host).await?;
             zone_objects::start(&self.client, place.clone(), user_objects.clone(), host);
             global_objects::start(

@@ -359,7 +359,7 @@ struct ServiceParts<'a> {
 
 impl ServiceParts<'_> {
     fn put(mut self, view: &StoreView, place: &Installation) -> Option<Translation> {
-        // IPv4 comes first, because a zone of 0.5 reads only the first address.
+        // IPv4 comes first.
         self.addresses.sort_by_key(|ip| ip.contains(':'));
         self.addresses.dedup();
         let namespace = self.service.namespace()?;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a failed list is never passed on as an empty one. The receiver keeps its last list, or waits for the first, and the failure
 //! is reported. An API server answers 403 while it loads its RBAC objects (<https://github.com/kubernetes/kubernetes/issues/121635>). Only
-//! a CRD that is gone, and a kind that an older chart has never granted, are empty ([`access`]).
+//! a kind whose CRD is gone is empty ([`access`]).
 //!
 //! Source: <https://docs.rs/kube-runtime/5.3.0/kube_runtime/watcher/fn.watcher.html>.
 
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tracing::{Dispatch, info, instrument::WithSubscriber, warn};
 use ursa_runtime::{Backoff, CancellationToken, error::ErrorChain, lease::Deadline};
 
-pub(super) use self::access::{Access, GRANTED_KINDS};
+pub(super) use self::access::Access;
 
 /// HTTP status for a watch whose `resourceVersion` has expired, which happens after some minutes. The objects must then be listed again.
 const GONE: u16 = 410;
@@ -154,7 +154,6 @@ where
                         }
                         Some(status) if is_list && self.is_missing(status, availability).await => {
                             if availability.replace(Availability::Missing) != Some(Availability::Missing) {
-                                self.warn_if_forbidden(status);
                                 let _ = to.send(tell(Update::Listed(Vec::new(), Availability::Missing))).await;
                             }
                         }
@@ -172,11 +171,7 @@ where
     /// Whether the refusal of a list proves that the kind has no objects for this zone. `before` is the result of the last list.
     async fn is_missing(&self, status: &Status, before: Option<Availability>) -> bool {
         let was_served = before == Some(Availability::Served);
-        match status.code {
-            MISSING => access::is_optional(&self.what) && (!was_served || self.is_discovered().await == Some(false)),
-            FORBIDDEN => !was_served && self.access.may_lack_permission(&self.what),
-            _ => false,
-        }
+        status.code == MISSING && access::is_optional(&self.what) && (!was_served || self.is_discovered().await == Some(false))
     }
 
     /// Asks the API server's discovery whether it has this cluster-wide kind, because a load balancer can answer 404 too. Returns `None`
@@ -194,16 +189,6 @@ where
         }
         let resources = client.list_api_group_resources(version).await.ok()?.resources;
         Some(resources.iter().any(|resource| resource.name == plural))
-    }
-
-    fn warn_if_forbidden(&self, status: &Status) {
-        if status.code == FORBIDDEN {
-            warn!(
-                objects = self.what,
-                why = status.message,
-                "continuing without these objects: run `helm upgrade` to let this account read them"
-            );
-        }
     }
 }
 
@@ -330,15 +315,15 @@ pub(super) mod tests {
     }
 
     /// Runs a watch of `kind` against a mock API server that sends the responses in `answers`, and checks that the first updates equal
-    /// `expected`. The chart grants the kinds in `granted`. Returns the messages of the events.
-    async fn check(kind: &str, granted: &str, answers: Vec<(u16, String)>, expected: &[&str]) -> Vec<String> {
+    /// `expected`. Returns the messages of the events.
+    async fn check(kind: &str, answers: Vec<(u16, String)>, expected: &[&str]) -> Vec<String> {
         let (events, mut reports) = EventRecorder::new();
         let watch = Watch::<DynamicObject> {
             what: kind.into(),
             api: Api::all_with(client(answers), &ApiResource::from_gvk(&GroupVersionKind::gvk("a.io", "v1", kind))),
             labels: None,
             name: None,
-            access: Access::new(granted, "east", events),
+            access: Access::new("east", events),
         };
         let describe = |update: Update<DynamicObject>| match update {
             Update::Listed(_, Availability::Missing) => "missing".to_owned(),
@@ -373,7 +358,7 @@ pub(super) mod tests {
             refusal(GONE),
             page("c", ""),
         ];
-        check("Pod", "", answers, &["listed a", "listed b", "listed c"]).await;
+        check("Pod", answers, &["listed a", "listed b", "listed c"]).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -388,7 +373,7 @@ pub(super) mod tests {
             refusal(503),
             event("DELETED", object("b", "9")),
         ];
-        check("Pod", "", answers, &["listed ab", "applied a", "deleted b"]).await;
+        check("Pod", answers, &["listed ab", "applied a", "deleted b"]).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -407,7 +392,7 @@ pub(super) mod tests {
                 let mut answers = vec![page("a", ""), refusal(code), refusal(GONE)];
                 answers.extend(vec![refusal(code); 40]);
                 answers.push(page("b", ""));
-                let events = check(kind, "", answers, &["listed a", "listed b"]).await;
+                let events = check(kind, answers, &["listed a", "listed b"]).await;
                 assert!((2..10).contains(&events.len()), "it repeats about once a minute: {events:?}");
                 assert!(events[0].contains(&format!("kind {kind} cannot be read")), "{events:?}");
             }
@@ -415,16 +400,12 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn startup_waits_for_a_kind_unless_the_chart_does_not_grant_it() {
+    async fn startup_waits_for_a_refused_kind() {
         let answers = |code| vec![refusal(code), refusal(code), page("a", "")];
-        for (kind, granted) in [("HTTPRoute", "Node HTTPRoute"), ("Gateway", ""), ("Secret", "")] {
-            assert_eq!(check(kind, granted, answers(FORBIDDEN), &["listed a"]).await.len(), 1);
+        for kind in ["HTTPRoute", "Node", "Gateway", "Secret"] {
+            assert_eq!(check(kind, answers(FORBIDDEN), &["listed a"]).await.len(), 1);
         }
-        assert_eq!(
-            check("HTTPRoute", "Node", answers(FORBIDDEN), &["missing", "listed a"]).await,
-            [""; 0]
-        );
-        assert_eq!(check("Service", "", answers(MISSING), &["listed a"]).await, [""; 0], "it was short");
+        assert_eq!(check("Service", answers(MISSING), &["listed a"]).await, [""; 0], "it was short");
     }
 
     #[tokio::test(start_paused = true)]
@@ -449,13 +430,7 @@ pub(super) mod tests {
                 refusal(MISSING),
                 refusal(MISSING),
             ];
-            check(
-                "HTTPRoute",
-                "HTTPRoute",
-                [before, discovery, vec![page("b", "")]].concat(),
-                expected,
-            )
-            .await;
+            check("HTTPRoute", [before, discovery, vec![page("b", "")]].concat(), expected).await;
         }
     }
 }

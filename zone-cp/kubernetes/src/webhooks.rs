@@ -5,8 +5,7 @@
 //! - After the first write, the configuration is written again only if a webhook is missing or no longer points to this control plane.
 //!   Changes to selectors and other settings are left alone, because AKS extends every `namespaceSelector` and would undo each correction
 //!   (<https://github.com/Azure/AKS/issues/1771>).
-//! - The webhooks lead to all replicas while the chart has a Service for that. Otherwise they lead to the active Pod, also during a
-//!   rollback to an older chart.
+//! - The webhooks lead to all replicas while the chart has a Service for that. Otherwise they lead to the active Pod.
 //! - Only the Pod that holds the Lease restores webhooks. It backs off if it has to restore them repeatedly.
 //! - A deleted webhook configuration is reported, but never recreated. A recreated one would outlive `helm uninstall`, and block all new
 //!   Pods of the mesh.
@@ -48,7 +47,7 @@ use super::{
 };
 use crate::Config;
 
-/// Interval of the periodic check. A watch is not enough: older charts do not permit one, and an open watch does not notice a lost permission.
+/// Interval of the periodic check. A watch is not enough: an open watch does not notice a lost permission.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum wait for one answer of the API server.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -248,7 +248,7 @@ fn was_stopped(dataplane: &Resource) -> bool {
 }
 
 /// Builds the event for a lost proxy. It includes the workload and address, because the
-/// Dataplane is deleted. A global control plane before 0.5 parses the message.
+/// Dataplane is deleted.
 fn lost(dataplane: &Resource) -> NewEvent {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]

@@ -30,7 +30,7 @@ pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 /// The last part of the name of a filter whose version says which callers its chain admits.
 pub const GUARD: &str = "/callers";
 
-/// Whether a filter or route configuration is a guard. Routes that a release before 0.7 sent are none, so an upgrade closes nothing.
+/// Whether a filter or route configuration is a guard. Routes are one if their version lists callers.
 pub(crate) fn is_guard(name: &str, version: &str) -> bool {
     name.ends_with(GUARD) || version.contains(' ')
 }

@@ -39,12 +39,8 @@ async fn zone_takes_one_address_of_the_global_or_several() {
 
 #[tokio::test]
 #[ignore = "needs helm: make test-kubernetes"]
-async fn ingress_stores_its_configuration_in_memory_unless_switched_off_or_older() {
-    for (value, has_volume, is_off) in [
-        ("image.tag=1.0.0", true, false),
-        ("image.tag=0.6.0", false, false),
-        ("storeConfig=false", false, true),
-    ] {
+async fn ingress_stores_its_configuration_in_memory_unless_switched_off() {
+    for (value, has_volume, is_off) in [("image.tag=1.0.0", true, false), ("storeConfig=false", false, true)] {
         let values = format!("--set controlPlane.zone=east,crds.install=false,dataPlane.{value}");
         let objects = template("charts/ursa-zone", &values).await;
         let found = ["medium: Memory", "STATE_DIRECTORY", "STORE_CONFIG", "store_config: false"].map(|text| objects.contains(text));

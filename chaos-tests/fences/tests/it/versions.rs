@@ -73,9 +73,8 @@ fn only_the_manual_spells_out_the_version_of_an_image() {
     );
 }
 
-/// The first four versions all report one number, so the upgrade page tells them apart by their commits.
 #[test]
-fn manual_names_commit_hashes_only_on_the_upgrade_page() {
+fn manual_names_no_commit_hashes() {
     let mut named = Vec::new();
     for file in Text::all().into_iter().filter(is_page) {
         named.extend(
@@ -85,8 +84,7 @@ fn manual_names_commit_hashes_only_on_the_upgrade_page() {
         );
     }
     named.retain(|place| !place.ends_with(KUMA_COMMIT));
-    let allowed = ["f9c3bbf", "3f52ef7", "c77d707", "8a81954"];
-    assert_eq!(named, allowed.map(|commit| format!("docs/operate/upgrade.md: {commit}")));
+    assert_eq!(named, NONE);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use ursa_test_kit::workloads::{CallSpec, WorkloadClient, WorkloadProtocol, WorkloadServer};
 
 use super::{NamespacedApiClient, TestMesh, until};
-use crate::builder::{MeshComponent, ProxyBuilder, port};
+use crate::builder::{ProxyBuilder, port};
 use crate::client::{HttpTarget, TestHttpClient};
 
 /// The ports of the backend, with their protocols.
@@ -170,9 +170,7 @@ impl TestMesh {
     async fn start_proxy(&mut self, zone: &str, ip: Ipv4Addr, proxy: ProxyBuilder<'_>) -> anyhow::Result<()> {
         let (host, ca_file) = (self.host(zone).clone(), self.builder().ca_file(zone));
         let proxy = proxy.readiness((ip, port::READINESS));
-        // A zone of 0.5 has no key with which it could issue tokens for a new mesh.
-        let is_older = self.builder().options.older.contains_key(&MeshComponent::zone(zone));
-        let issuer = if is_older { self.node(1)? } else { self.zone(zone)? };
+        let issuer = self.zone(zone)?;
         let spec = proxy.spec(&issuer, &[host.address()], &ca_file).await?;
         let spec = self
             .proxy_environment

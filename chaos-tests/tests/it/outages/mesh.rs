@@ -177,7 +177,7 @@ impl OutageMesh {
         })
     }
 
-    /// Gives a failing instance its full share of the calls, as a mesh from before 0.7 does.
+    /// Gives a failing instance its full share of the calls, as plain round robin does.
     pub async fn use_round_robin(&self) {
         crate::clouds::use_round_robin(&self.clouds).await;
     }

@@ -1,4 +1,4 @@
-//! Checks expiry: the user's token, node certificates and certificate authorities.
+//! Checks expiry: the user's token, and Kuma's certificate authorities.
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 use ursa_diagnosis::{
@@ -34,10 +34,6 @@ fn claims(part: &str) -> Option<Value> {
     serde_json::from_slice(&bytes).ok()
 }
 
-pub(super) fn of_node(facts: &Facts) -> Vec<CheckFinding> {
-    facts.of_nodes("certificate", |cluster| plane::certificate(cluster, facts.now().unix_timestamp()))
-}
-
 /// Checks the control plane's CA and the CAs of the meshes' trust domains.
 pub(super) fn authorities(facts: &Facts) -> Vec<CheckFinding> {
     let now = facts.now().unix_timestamp();
@@ -45,9 +41,6 @@ pub(super) fn authorities(facts: &Facts) -> Vec<CheckFinding> {
         .items("/meshtrusts")
         .iter()
         .flat_map(|trust| authorities::of_trust(&trust["spec"], now));
-    // The control plane reports its own CA if that expires soon.
-    let own = plane::authority(&facts.context.ca, now)
-        .into_iter()
-        .filter(|_| facts.reported("ca").is_empty());
+    let own = plane::authority(&facts.context.ca, now).into_iter();
     authorities::summarized(own.chain(trusts).collect())
 }

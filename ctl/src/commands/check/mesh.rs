@@ -1,12 +1,11 @@
 //! Checks the meshes: identities, and the proxies of all zones.
 use std::collections::BTreeMap;
 
-use serde_json::Value;
 use ursa_api::index::ApiIndex;
 use ursa_ctl_client::client::typed;
 use ursa_diagnosis::{
     CheckFinding, CheckStatus, FindingSubject,
-    check::{self, of_events, up_to_date},
+    check::{self, up_to_date},
 };
 
 use super::Facts;
@@ -18,12 +17,14 @@ pub(super) fn identities(facts: &Facts) -> Vec<CheckFinding> {
     let statuses = all
         .iter()
         .map(|identity| (FindingSubject::named("MeshIdentity", display_name(identity)), &identity["status"]));
-    let mut found = facts.of_itself("identities", || Some(check::unready_identities(statuses)));
+    let report = facts.health.as_ref();
+    let mut found = match report {
+        Some(_) => facts.reported("identities"),
+        None => check::unready_identities(statuses),
+    };
     // A global control plane does not see the status of a MeshIdentity in the zones. If a zone's own checks are not known, use its events.
-    let report = facts.health.as_ref().filter(|report| report.checks_itself);
     let is_unchecked = |zone: &String| !zone.is_empty() && report.is_none_or(|report| report.unchecked_zones.contains(zone));
-    let events = facts.events("/events?type=Warning&reason=CertificateNotIssued&since=1h");
-    for event in events.iter().filter(|event| !all.is_empty() && is_unchecked(&event.zone)) {
+    for event in facts.not_issued.iter().filter(|event| !all.is_empty() && is_unchecked(&event.zone)) {
         let (identity, zone, why) = (&event.subject.name, &event.zone, &event.message);
         let message = format!("MeshIdentity {identity} could not issue certificates in zone {zone} within the last hour: {why}");
         let advice = "`ursactl get meshidentities` at that zone shows its current state";
@@ -37,10 +38,9 @@ pub(super) fn connections(facts: &Facts) -> Vec<CheckFinding> {
     check::proxies::connections(facts.healths("/dataplanes/_overview").chunks(1))
 }
 
-/// Returns a finding that tells the user that calls were not checked. It is used for control planes that run no health checks themselves,
-/// such as Kuma.
+/// Says that Kuma's calls were not checked.
 pub(super) fn unchecked_calls(facts: &Facts) -> Vec<CheckFinding> {
-    let message = "Calls, ingresses and rollouts are not checked: the control plane is Kuma or an earlier release";
+    let message = "Calls, ingresses and rollouts are not checked: the control plane is Kuma";
     Vec::from_iter(
         facts
             .get("/")
@@ -48,18 +48,11 @@ pub(super) fn unchecked_calls(facts: &Facts) -> Vec<CheckFinding> {
     )
 }
 
-/// Finds Envoys that rejected a configuration, and proxies that the control plane refused.
+/// Finds Envoys that have rejected a configuration.
 pub(super) fn configuration(facts: &Facts) -> Vec<CheckFinding> {
-    let in_effect = facts.in_effect.clone().unwrap_or_default();
-    let mut found = up_to_date::refusing(&in_effect, None);
-    let is_unknown = |proxy: &&Value| !in_effect.zones.iter().any(|zone| zone.zone == label(proxy, ZONE));
-    let others = facts.items("/dataplanes/_overview").iter().filter(is_unknown);
-    let earlier = others.filter(|proxy| Overview::of(proxy).open_connection().refused > 0);
-    found.extend(up_to_date::have_refused(earlier.map(display_name)));
-    found.extend(of_events::refused(
-        facts.events("/events?type=Warning&reason=ProxyRefused&since=1h"),
-    ));
-    found
+    let proxies = facts.overviews("/dataplanes/_overview");
+    let refusing = proxies.filter(|(_, proxy)| proxy.open_connection().refused > 0);
+    Vec::from_iter(up_to_date::have_refused(refusing.map(|(name, _)| name)))
 }
 
 /// Finds proxies that are older than the control plane of their zone.

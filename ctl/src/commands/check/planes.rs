@@ -1,8 +1,5 @@
-//! Checks the control plane's nodes and its zones.
-use ursa_diagnosis::{
-    CheckFinding, CheckStatus,
-    check::{self, up_to_date},
-};
+//! Checks the control plane's nodes, and the clocks.
+use ursa_diagnosis::{CheckFinding, CheckStatus, check::plane::CLOCK_ADVICE};
 
 use super::Facts;
 
@@ -22,26 +19,11 @@ pub(super) fn nodes(facts: &Facts) -> Vec<CheckFinding> {
     facts.nodes.iter().map(finding).chain(unread).collect()
 }
 
-pub(super) fn zone_round_trips(facts: &Facts) -> Vec<CheckFinding> {
-    let connected = facts
-        .overviews("/zones/_overview")
-        .filter(|(_, zone)| zone.connection().open_since.is_some());
-    let measured = connected.filter_map(|(name, zone)| Some((zone.zone_insight?.ursa_round_trip_ms?, name)));
-    up_to_date::round_trips(measured)
-}
-
-pub(super) fn zones(facts: &Facts) -> Vec<CheckFinding> {
-    // A zone control plane does not know the other zones.
-    if facts.applied.is_none() {
-        return Vec::new();
-    }
-    check::zones(&facts.healths("/zones/_overview"))
-}
-
-pub(super) fn changes(facts: &Facts) -> Vec<CheckFinding> {
-    facts.applied.as_ref().map(up_to_date::changes).unwrap_or_default()
-}
-
-pub(super) fn deletions(facts: &Facts) -> Vec<CheckFinding> {
-    facts.of_itself("deletions", || facts.deletions.as_ref().map(check::plane::deletions))
+/// Compares this machine's clock with the control plane's, and adds the wrong clocks that the control plane has found.
+pub(super) fn clocks(facts: &Facts) -> Vec<CheckFinding> {
+    let own = facts.own_clock.map(|error| {
+        let message = format!("The clock of this machine is {error} that of the control plane");
+        CheckFinding::new(CheckStatus::Warning, message, CLOCK_ADVICE)
+    });
+    own.into_iter().chain(facts.reported("clocks")).collect()
 }

@@ -17,7 +17,7 @@ Check the rest of docs/operate/production-checklist.md by hand:
 
 /// Returns the control plane's findings about the production checklist.
 pub(super) fn checks(context: &SavedContext) -> Result<Vec<NamedCheckResult>> {
-    let unsupported = || Error::failed("the control plane is Kuma or older than 0.5, so it cannot check the production checklist");
+    let unsupported = || Error::failed("the control plane is Kuma, so it cannot check the production checklist");
     let report: HealthReport = BlockingClient::new(context)?
         .read_as("/_health?production=true")
         .map_err(|error| match error.exit() {
@@ -25,5 +25,5 @@ pub(super) fn checks(context: &SavedContext) -> Result<Vec<NamedCheckResult>> {
             _ => error,
         })?;
     let checks = report.checks.into_iter().filter(|check| check.check == NAME);
-    report.checks_production.then(|| checks.collect()).ok_or_else(unsupported)
+    Ok(checks.collect())
 }

@@ -23,12 +23,12 @@ fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<CheckStatus>
 #[test]
 fn proxies_of_a_disconnected_zone_are_compared_with_its_last_version() {
     let time = "2026-01-01T00:00:00Z";
-    let open = json!({"connectTime": time, "version": {"kumaDp": {"version": "0.1.0"}}});
-    let closed = json!({"connectTime": time, "disconnectTime": time, "version": {"kumaCp": {"version": "3.0.0-preview.ursa.0.1.0"}}});
+    let open = json!({"connectTime": time, "version": {"kumaDp": {"version": "2.13.0"}}});
+    let closed = json!({"connectTime": time, "disconnectTime": time, "version": {"kumaCp": {"version": "2.13.0"}}});
     let proxy = json!({"name": "a", "labels": {"kuma.io/zone": "east"}, "dataplaneInsight": {"subscriptions": [open]}});
     let zone = json!({"name": "east", "zone": {}, "zoneInsight": {"subscriptions": [closed]}});
     let responses = [
-        ("/", json!({"version": "3.0.0-preview.ursa.0.5.0"})),
+        ("/", json!({"version": "2.14.0"})),
         ("/zones/_overview", json!({"items": [zone]})),
         ("/dataplanes/_overview", json!({"items": [proxy]})),
     ];
@@ -43,13 +43,6 @@ fn each_check_detects_its_fault() {
     let proxy = |name: &str, insight: &Value| json!({"name": name, "labels": {"kuma.io/zone": "east"}, "dataplaneInsight": insight});
     let refusing = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z", "status": {"total": {"responsesRejected": "2"}}}]});
     let zone = |insight: &Value| list(json!([{"name": "east", "zone": {}, "zoneInsight": insight}]));
-    let applied = |is_applied: bool| json!({"revision": 9, "zones": [{"name": "east", "online": true, "reports": true, "applied": is_applied, "stored": 7}]});
-    let cluster = |more: Value| {
-        let mut cluster =
-            json!({"quorum": true, "leader": 1, "members": [{"id": 1, "healthy": true}], "storeBytes": 10, "storeMaxBytes": 100});
-        cluster.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        cluster
-    };
     let identity = |status: &str| {
         list(json!([{"name": "x", "status": {"conditions": [{"type": "Ready", "status": status, "message": "no Secret"}]}}]))
     };
@@ -57,59 +50,17 @@ fn each_check_detects_its_fault() {
     let proxies = "/dataplanes/_overview";
     for (check, bad, wanted, says, good) in [
         (
-            "leader",
-            vec![("/cluster", cluster(json!({"quorum": false})))],
-            CheckStatus::Failed,
-            "There is no leader",
-            vec![("/cluster", cluster(json!({})))],
-        ),
-        (
-            "disk",
-            vec![("/cluster", cluster(json!({"storeBytes": 85})))],
-            CheckStatus::Warning,
-            "85 %",
-            vec![("/cluster", cluster(json!({})))],
-        ),
-        (
-            "certificate",
-            vec![("/cluster", cluster(json!({"certificateEnds": 1_800_086_400})))],
-            CheckStatus::Warning,
-            "expires in",
-            vec![("/cluster", cluster(json!({"certificateEnds": 1_900_000_000})))],
-        ),
-        (
-            "zones",
-            vec![(zones, zone(&gone)), ("/zones/_applied", applied(true))],
-            CheckStatus::Failed,
-            "Zone east is not connected: it disconnected",
-            vec![(zones, zone(&connected("1"))), ("/zones/_applied", applied(true))],
-        ),
-        (
-            "changes",
-            vec![("/zones/_applied", applied(false))],
-            CheckStatus::Warning,
-            "east has 7",
-            vec![("/zones/_applied", applied(true))],
-        ),
-        (
             "identities",
             vec![
                 ("/meshidentities", identity("True")),
                 (
-                    "/events?type=Warning&reason=CertificateNotIssued&since=1h",
+                    NOT_ISSUED,
                     list(json!([{"subject": {"name": "x"}, "zone": "east", "message": "there is no Secret ca"}])),
                 ),
             ],
             CheckStatus::Warning,
             "in zone east within the last hour: there is no Secret ca",
             vec![("/meshidentities", identity("True"))],
-        ),
-        (
-            "deletions",
-            vec![("/held-removals", list(json!([{"peer": "east", "kind": "MeshService", "count": 3}])))],
-            CheckStatus::Warning,
-            "3 MeshService were missing when east reconnected",
-            vec![("/held-removals", list(json!([])))],
         ),
         (
             "identities",
@@ -149,14 +100,18 @@ fn each_check_detects_its_fault() {
         verdict == Some(CheckStatus::Warning) && text.contains("of a have refused"),
         "{text}"
     );
-    for (lagging, wanted) in [
-        (json!([]), None),
-        (json!([{"name": "a", "cause": "refused"}]), Some(CheckStatus::Failed)),
-    ] {
-        let in_effect = ("/_in-effect", json!({"zones": [{"zone": "east", "lagging": lagging}]}));
-        let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)]))), in_effect]);
-        assert_eq!(verdict, wanted, "only a refusal that lasts counts: {text}");
-    }
+}
+
+#[test]
+fn clock_of_this_machine_comes_before_the_reported_clocks() {
+    let reported = json!({"check": "clocks", "verdict": "warning", "message": "node 3"});
+    let facts = Facts {
+        own_clock: ClockSkew::new(600_000),
+        ..facts(&[(HEALTH, json!({"verdict": "warning", "checks": [reported], "zones": []}))])
+    };
+    let found = Vec::from_iter(planes::clocks(&facts).into_iter().map(|finding| finding.message));
+    let own = "The clock of this machine is 10 min ahead of that of the control plane";
+    assert_eq!(found, [own, "node 3"]);
 }
 
 #[test]
@@ -177,7 +132,7 @@ fn every_check_of_the_control_plane_is_shown_once() {
 #[test]
 fn client_skips_checks_that_the_control_plane_runs() {
     let check = |name: &str| json!({"check": name, "verdict": "failed", "message": name});
-    let health = json!({"verdict": "failed", "checks": [check("disk"), check("zone-checks/disk")], "zones": [], "checksItself": true});
+    let health = json!({"verdict": "failed", "checks": [check("disk"), check("zone-checks/disk")], "zones": []});
     let cluster = json!({"quorum": true, "leader": 1, "diskRefuses": "no space"});
     let found = findings(&Facts::of([(HEALTH, health), ("/cluster", cluster)].into()).unwrap());
     assert_eq!(
@@ -189,10 +144,7 @@ fn client_skips_checks_that_the_control_plane_runs() {
 #[test]
 fn advised_command_gets_the_users_context_flag() {
     let offer = json!({"check": "retries", "verdict": "warning", "message": "", "advice": "printf %s '{}' | ursactl apply -f -"});
-    let mut facts = facts(&[(
-        HEALTH,
-        json!({"verdict": "warning", "checks": [offer], "zones": [], "hasCodes": true}),
-    )]);
+    let mut facts = facts(&[(HEALTH, json!({"verdict": "warning", "checks": [offer], "zones": []}))]);
     facts.access.context = Some("my global".into());
     assert!(findings(&facts)[0].finding.advice.ends_with("apply -f - --context 'my global'"));
 }

@@ -1,4 +1,4 @@
-//! Reads the notes of each upgrade from `notes.txt`. A test copies those of the latest one to `docs/operate/upgrade-notes.md`.
+//! Reads the notes of the latest upgrade from `notes.txt`. A test copies them to `docs/operate/upgrade-notes.md`.
 //!
 //! A note is a paragraph, an item of a list, or a row of a table. A comment in it, `<!-- if CONDITION... -->`, says whom it concerns; all
 //! conditions must hold. A condition is `always`, `kubernetes`, `machines`, or paths of the table of capabilities with commas between them.

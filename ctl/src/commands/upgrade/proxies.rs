@@ -39,11 +39,7 @@ impl UpgradeProxiesArgs {
 }
 
 fn list(client: &mut BlockingClient, mesh: &str, path: &str, output: OutputArgs) -> Result<()> {
-    let unknown = || {
-        Error::failed(format!(
-            "there is no mesh {mesh}, or the control plane is older than 0.5: run `ursactl upgrade check`"
-        ))
-    };
+    let unknown = || Error::failed(format!("there is no mesh {mesh}, or the control plane is Kuma"));
     let answer = client.find(path)?.ok_or_else(unknown)?;
     if output.is_data() {
         return output.print(&answer);

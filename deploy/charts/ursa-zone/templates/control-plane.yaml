@@ -15,7 +15,7 @@ metadata:
 data:
   config.yaml: |
     {{- include "settings" . | nindent 4 }}
-  # rbac.yaml grants these kinds, and older charts did not. The control plane waits for their lists: zone-cp/kubernetes/src/watch/access.rs.
+  # A Pod of 0.7 that takes over during the upgrade waits only for the kinds in this list.
   granted-kinds: Node EndpointSlice HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration PodDisruptionBudget
 ---
 apiVersion: apps/v1

@@ -57,8 +57,6 @@ spec:
 {{- $ingress := .ingress }}{{ $name := .name }}{{ $ := .root }}
 {{- $image := include "ursa.image" (list $ $.Values.dataPlane.image) }}
 {{- $storesNothing := eq (toString $.Values.dataPlane.storeConfig) "false" }}
-{{- /* An image before 0.7 stores nothing, and a new volume would restart its Pods. zone-cp/kubernetes/src/inject.rs has the same rule. */}}
-{{- $hasState := not (or $storesNothing (regexMatch ":0\\.[1-6]\\." $image)) }}
 metadata:
   labels: {{ merge (dict "kuma.io/mesh" .mesh) .selector | toJson }}
 spec:
@@ -97,9 +95,9 @@ spec:
         - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
         - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
         - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
-        {{- if $hasState }}
+        {{- if not $storesNothing }}
         - { name: STATE_DIRECTORY, value: /var/lib/ursa/proxy }
-        {{- else if $storesNothing }}
+        {{- else }}
         - { name: STORE_CONFIG, value: "false" }
         {{- end }}
         {{- if $ingress.relay }}{{ with include "proxy" $ }}{{ . | trim | nindent 8 }}{{ end }}{{ end }}
@@ -119,12 +117,12 @@ spec:
         - { name: spire, mountPath: /run/spire/sockets, readOnly: true }
         {{- end }}
         - { name: ursa, mountPath: /var/run/ursa, readOnly: true }
-        {{- if $hasState }}
+        {{- if not $storesNothing }}
         - { name: ursa-state, mountPath: /var/lib/ursa }
         {{- end }}
   volumes:
     - { name: tmp, emptyDir: { sizeLimit: 100Mi } }
-    {{- if $hasState }}
+    {{- if not $storesNothing }}
     - { name: ursa-state, emptyDir: { medium: Memory, sizeLimit: 100Mi } }
     {{- end }}
     {{- if ($.Values.spire).enabled }}

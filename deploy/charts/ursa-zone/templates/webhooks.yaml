@@ -1,5 +1,4 @@
-{{- /* Every replica serves the webhooks. zone-cp/kubernetes/src/config.rs knows this Service's name, too.
-     The Pods of charts before 0.6 lack the label of the component, and serve nothing while they stand by. */}}
+{{- /* Every replica serves the webhooks. zone-cp/kubernetes/src/config.rs knows this Service's name, too. */}}
 {{- $selector := merge (dict "app.kubernetes.io/component" "control-plane") (include "selector" . | fromYaml) }}
 {{- $spec := dict "selector" $selector "ports" (list (dict "name" "webhooks" "port" 443 "targetPort" "webhooks")) }}
 {{- $own := pick (default dict .Values.controlPlane.service) "labels" "annotations" }}

@@ -70,12 +70,10 @@ pub fn clocks(events: &[EventBody]) -> Vec<CheckFinding> {
     for event in events {
         let (zone, message) = (&event.subject.name, &event.message);
         let machine = event.details.as_ref().map(|details| details.machine.as_str());
-        found
-            .entry((zone, machine.or_else(|| ursa_model::older_messages::differing_clock(message))))
-            .or_insert_with(|| {
-                let message = format!("Zone {zone}, within the last five minutes: {message}");
-                CheckFinding::new(CheckStatus::Warning, message, CLOCK_ADVICE).about(FindingSubject::zone(zone))
-            });
+        found.entry((zone, machine)).or_insert_with(|| {
+            let message = format!("Zone {zone}, within the last five minutes: {message}");
+            CheckFinding::new(CheckStatus::Warning, message, CLOCK_ADVICE).about(FindingSubject::zone(zone))
+        });
     }
     found.into_values().collect()
 }
@@ -136,6 +134,15 @@ mod tests {
         let event = StoredEvent::new(1, 1, NewEvent::new(reason, subject, "why").in_zone("east"));
         evidence.object_events.push(StoredEvent { time: NOW, ..event });
         checks(&evidence).into_iter().flat_map(|(_, found)| found).collect()
+    }
+
+    #[test]
+    fn clock_events_are_grouped_by_machine() {
+        let event =
+            |machine, message| serde_json::json!({"subject": {"name": "east"}, "message": message, "details": {"machine": machine}});
+        let events = [event("10.0.0.7", "a"), event("10.0.0.7", "b"), event("10.0.0.8", "c")];
+        let found = clocks(&events.map(|event| serde_json::from_value(event).unwrap()));
+        assert_eq!(String::from_iter(found.into_iter().filter_map(|mut one| one.message.pop())), "ac");
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl HealthReport {
             *verdict = finding.verdict.max(*verdict);
         }
         let mut alike = BTreeMap::<_, Vec<&str>>::new();
-        // A zone does not see the calls that reach it from other zones, and one before 0.6 fails for each offline proxy.
+        // A zone does not see the calls that reach it from other zones.
         let is_milder = |one: &NamedCheckResult| {
             matches!(
                 FindingCode::find(one.code()),

@@ -1,5 +1,4 @@
-//! Checks a control plane itself: its nodes, its disk, its certificates and its pending deletions. `ursactl` calls the same functions for a
-//! control plane of an earlier release, which does not run these checks.
+//! Checks a control plane itself: its nodes, its disk, its certificates and its pending deletions.
 
 use ursa_api::{
     cluster::{ClusterView, MemberView},

@@ -139,7 +139,7 @@ fn of_workload(
     CallingWorkload { zone, namespace, workload }: &CallingWorkload,
     matches: &[PassthroughMatch],
 ) -> serde_json::Value {
-    // Look at the whole zone, because a CronJob may have no Pod now. A zone before 0.6 reports its Pods by their ServiceAccounts.
+    // Look at the whole zone, because a CronJob may have no Pod now.
     let mut of_zone = state.proxies.iter().filter(|proxy| state.zone(&proxy.resource) == zone);
     let is_named = !namespace.is_empty() && of_zone.any(|proxy| proxy.resource.label(labels::WORKLOAD_NAME).is_some());
     let labels = [

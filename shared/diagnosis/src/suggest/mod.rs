@@ -54,12 +54,9 @@ pub struct PolicySuggestions {
 impl PolicySuggestions {
     /// Returns the entries of `skipped` whose calls may go to a namespace.
     pub fn skipped_in(&self, namespace: &str) -> Vec<String> {
-        let is_about = |(index, reason): &(usize, &String)| match self.skipped_namespaces.get(*index) {
-            Some(called) => called == namespace || called == ANY_NAMESPACE,
-            None => ursa_model::older_messages::skips_calls_to(reason, namespace),
-        };
-        let found = self.skipped.iter().enumerate().filter(is_about);
-        found.map(|(_, reason)| reason.clone()).collect()
+        let all = self.skipped.iter().zip(&self.skipped_namespaces);
+        let found = all.filter(|(_, called)| *called == namespace || *called == ANY_NAMESPACE);
+        found.map(|(reason, _)| reason.clone()).collect()
     }
 }
 

@@ -281,12 +281,6 @@ fn caller_of_a_port_without_a_service_is_allowed_at_that_port() {
         );
         assert_eq!(found.skipped, [format!("{name}.shop:gone in east does not exist any more")]);
         assert_eq!(found.skipped_namespaces, ["shop"]);
-        let of_older_release = super::PolicySuggestions {
-            skipped: found.skipped.clone(),
-            ..Default::default()
-        };
-        for found in [&found, &of_older_release] {
-            assert_eq!(["shop", "bank"].map(|namespace| found.skipped_in(namespace).len()), [1, 0]);
-        }
+        assert_eq!(["shop", "bank"].map(|namespace| found.skipped_in(namespace).len()), [1, 0]);
     }
 }

@@ -62,11 +62,8 @@ impl Readable {
         observed.map(|kind| kind.name().to_owned()).collect()
     }
 
-    /// Parses the kinds that a node announced. An empty list comes from an older version, which reads only three kinds.
+    /// Parses the kinds that a node announced.
     pub(super) fn of(announced: &[String]) -> Self {
-        if announced.is_empty() {
-            return Self(vec![Kind::Dataplane, Kind::DataplaneInsight, Kind::ZoneInsight]);
-        }
         Self(announced.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
@@ -429,7 +426,6 @@ mod tests {
             ReplicaUpdate::Delta { puts, deletes, .. } => (puts.len(), deletes.len()),
             other => panic!("{other:?}"),
         };
-        assert_eq!(left(&[]), (1, 0), "an earlier version");
         assert_eq!(left(&Readable::ours()), (2, 1));
         assert_eq!(left(&["Dataplane".into(), "SomethingNew".into()]), (1, 0));
     }

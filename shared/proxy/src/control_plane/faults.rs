@@ -224,7 +224,7 @@ impl Faults {
         }
     }
 
-    /// Sends a report, and returns whether it needs no retry. Kuma and earlier versions lack the route, and answer 404.
+    /// Sends a report, and returns whether it needs no retry. Kuma lacks the route, and answers 404.
     async fn send(&self, report: &Report) -> bool {
         let mut body = self.sender.clone();
         (body["inbounds"], body["handshakes"]) = (json!(report.inbounds), json!(report.handshakes));

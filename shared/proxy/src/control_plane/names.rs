@@ -208,7 +208,7 @@ impl DnsTableWatcher {
         self.follow_topic(&TUNNELS, changed, cancel)
     }
 
-    /// Watches whether the zone gives this proxy calls. Ends only if the control plane does not tell, as Kuma and releases before 0.6 do.
+    /// Watches whether the zone gives this proxy calls. Ends only if the control plane does not tell, as Kuma does.
     pub(crate) fn follow_acceptance<'a, T: DeserializeOwned + Send + 'a>(
         &'a self,
         changed: impl FnMut(T) + Send + 'a,

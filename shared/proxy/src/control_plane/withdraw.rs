@@ -17,7 +17,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 use super::client::{ControlPlaneClient, reason};
 
 /// Path of the request that takes this proxy out of load balancing. With `keep_last=true`, the control plane may keep the proxy and respond
-/// with `last`, if no other proxy can serve its traffic. Older control planes ignore this parameter.
+/// with `last`, if no other proxy can serve its traffic.
 const PATH: &str = "/drain?keep_last=true";
 /// Minimum and maximum backoff after every control plane address has failed. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));

@@ -1,6 +1,6 @@
 //! Passes the DNS table to a successor, which answers queries before the zone has sent it a table.
 //!
-//! The table travels in a file of the working folder. Releases 0.5 and 0.6 write and read the same file, so do not change its format.
+//! The table travels in a file of the working folder. The previous release writes and reads the same file, so do not change its format.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

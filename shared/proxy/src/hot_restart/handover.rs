@@ -25,8 +25,6 @@ const IS_SUCCESSOR: &str = "HOT_RESTART_ON_STDIN";
 const MAX_DESCRIPTORS: usize = 64;
 /// Maximum size of the message. Linux delivers a message of this size in one piece.
 const MAX_MESSAGE: usize = 16 * 1024;
-/// The exit code of a program that does not know a subcommand.
-const UNKNOWN_COMMAND: i32 = 2;
 
 /// The ids that place a sidecar process and its Envoy in a series of hot restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +103,6 @@ pub(super) async fn start(
     let status = starter.wait().await.map_err(failed)?;
     match (status.code(), group) {
         (Some(0), Some(group)) => Ok((group, asynchronous(ours).map_err(failed)?)),
-        (Some(UNKNOWN_COMMAND), _) => Err(HotRestartOutcome::Impossible("the installed program is older than 0.5".to_owned())),
         _ => Err(HotRestartOutcome::Failed(format!(
             "{} has ended at once ({status})",
             program.display()

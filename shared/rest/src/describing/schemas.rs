@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 use ursa_api::lists::ListPage;
 use ursa_diagnosis::health::HealthStatus;
-use ursa_model::{Kind, schema::CHOICES};
+use ursa_model::Kind;
 
 use crate::base::{Envelope, Sni, insight_of};
 use crate::routing::served_kinds;
@@ -39,21 +39,7 @@ pub(super) fn of_kinds(generator: &mut SchemaGenerator) -> Map<String, Value> {
             add(name, overview);
         }
     }
-    all.values_mut().for_each(list_choices);
     all
-}
-
-/// Makes the description of each enum exactly `One of A, B`, and moves its summary to `title`. Before 0.5, a client could read the values
-/// only from that description.
-fn list_choices(schema: &mut Value) {
-    if let Some(choices) = schema[CHOICES].as_array() {
-        let list = format!("One of {}", Vec::from_iter(choices.iter().filter_map(Value::as_str)).join(", "));
-        let full = std::mem::replace(&mut schema["description"], list.into());
-        if let Some((summary, _)) = full.as_str().and_then(|text| text.split_once("\n\n")) {
-            schema["title"] = summary.into();
-        }
-    }
-    schema.as_object_mut().into_iter().flat_map(Map::values_mut).for_each(list_choices);
 }
 
 fn of_kind(kind: Kind) -> Value {

@@ -160,7 +160,7 @@ async fn accept(call: RequestContext) -> HandlerResult<BaselineAcceptanceRespons
         let mut accepted = window.findings.iter().flat_map(|findings| &findings.accepted);
         match accepted.any(|one| one.service == name) {
             true => zones.push(window.zone),
-            false => missing.push(MissingZone::new(window.zone, "its control plane is older than 0.6")),
+            false => missing.push(MissingZone::new(window.zone, "its control plane has not confirmed it")),
         }
     }
     ok(&BaselineAcceptanceResponse { zones, missing })

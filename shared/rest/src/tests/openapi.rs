@@ -43,15 +43,6 @@ async fn write_returns_the_headers_that_it_declares() {
 }
 
 #[tokio::test]
-async fn description_of_an_enum_lists_only_its_values() {
-    let document = description(&Server::global().await).await;
-    let state = &document["components"]["schemas"]["MeshService"]["properties"]["spec"]["properties"]["state"];
-    let values = state["description"].as_str().unwrap().strip_prefix("One of ").unwrap();
-    assert_eq!(BTreeSet::from_iter(values.split(", ")), ["Available", "Unavailable"].into());
-    assert!(state["title"].is_string(), "{state}");
-}
-
-#[tokio::test]
 async fn only_streams_and_raw_dumps_lack_a_schema() {
     for server in [Server::global().await, Server::zone().await] {
         let (document, mut untyped) = (description(&server).await, BTreeSet::new());

@@ -82,7 +82,7 @@ fn surveyed(resource: &Resource, catalog: &ResourceCatalog, survey: &MeshCheckCa
     };
     found.extend(hazards::of(resource, survey).iter().map(text));
     found.extend(about_destinations(resource, catalog));
-    found.extend(about_older_zones(resource, catalog));
+    found.extend(about_kuma_zones(resource, catalog));
     let mistakes = table::mistakes(resource.kind(), LabelOrAnnotation::Label, &resource.labels);
     found.extend(mistakes.iter().filter(|one| one.is_warning()).map(ToString::to_string));
     found
@@ -127,7 +127,7 @@ fn about_excluded_zones(resource: &Resource, catalog: &ResourceCatalog) -> Vec<S
 
 /// Warns if a policy authorizes individual HTTP requests while some zones run Kuma. Those zones lack this feature, so they
 /// get a stricter form of the policy.
-fn about_older_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<String> {
+fn about_kuma_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
         Kind::MeshTrafficPermission => {
@@ -140,30 +140,30 @@ fn about_older_zones(resource: &Resource, catalog: &ResourceCatalog) -> Option<S
     if request_rules::fallback(resource.kind(), &resource.spec.value()) == OldZonePolicyFallback::Unchanged {
         return None;
     }
-    let zones = older_zones(catalog)?;
+    let zones = kuma_zones(catalog)?;
     Some(format!(
         "these zones cannot decide about single requests until they are upgraded: {zones}. There, {effect}"
     ))
 }
 
-/// Warns if the label `ursa.io/outbound` restricts the outbound calls of a Mesh, while some zones run Kuma or an older Ursa. Those zones
+/// Warns if the label `ursa.io/outbound` restricts the outbound calls of a Mesh, while some zones run Kuma. Those zones
 /// ignore the label.
 fn about_mesh(mesh: &Resource, catalog: &ResourceCatalog) -> Option<String> {
-    let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
+    let zones = is_closed(&mesh.labels).then(|| kuma_zones(catalog))??;
     Some(format!(
         "these zones ignore the label {OUTBOUND}, and keep their own defaults: {zones}"
     ))
 }
 
-/// Lists the zones that run Kuma or an older Ursa. Such zones support neither the authorization of individual requests nor the Mesh label
+/// Lists the zones that run Kuma. Such zones support neither the authorization of individual requests nor the Mesh label
 /// `ursa.io/outbound`. `None` if there are no such zones.
-fn older_zones(catalog: &ResourceCatalog) -> Option<String> {
-    let is_older = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
+fn kuma_zones(catalog: &ResourceCatalog) -> Option<String> {
+    let is_kuma = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
     let insights = catalog.list_in(Kind::ZoneInsight, "");
-    let older = insights
+    let kuma = insights
         .iter()
-        .filter(|zone| zone.spec::<ZoneInsight>().is_ok_and(|insight| is_older(&insight)));
-    let zones: Vec<&str> = older.map(|zone| zone.name()).collect();
+        .filter(|zone| zone.spec::<ZoneInsight>().is_ok_and(|insight| is_kuma(&insight)));
+    let zones: Vec<&str> = kuma.map(|zone| zone.name()).collect();
     (!zones.is_empty()).then(|| zones.join(", "))
 }
 

@@ -7,7 +7,7 @@ use ursa_state::ResourceCatalog;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lag {
     Offline,
-    /// The zone does not support drains: it runs Kuma or an older Ursa, or it is connected to an older node of the global control plane.
+    /// The zone does not support drains: it runs Kuma.
     Unable,
     /// The zone is connected, and has not stored the step yet.
     Behind,
@@ -18,7 +18,7 @@ impl Lag {
         match self {
             Self::Offline => format!("zone {zone} is offline, so its callers do not follow until it connects"),
             Self::Unable => {
-                format!("the callers in zone {zone} do not follow: it runs Kuma or an older Ursa, or its global node is older")
+                format!("the callers in zone {zone} do not follow: it runs Kuma")
             }
             Self::Behind => format!("zone {zone} has not stored the newest step yet"),
         }

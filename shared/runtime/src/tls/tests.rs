@@ -116,7 +116,7 @@ fn key_exchange_is_post_quantum_unless_the_peer_lacks_it() {
     let (client, server) = (client_config(tls.ca_pem().as_bytes(), &[]).unwrap(), tls.server_config(&[]));
     let chosen = |client: &Arc<ClientConfig>, server: &Arc<ServerConfig>| handshake(client.clone(), server.clone(), "localhost").unwrap();
     assert_eq!(chosen(&client, &server), NamedGroup::X25519MLKEM768);
-    // The groups of a peer, and the result, whether that peer is the client or the server. The first row is Ursa 0.4.
+    // The groups of a peer, and the result, whether that peer is the client or the server.
     for (kx_groups, expected) in [
         (vec![X25519, SECP256R1, X25519MLKEM768], X25519MLKEM768),
         (vec![X25519], X25519),

@@ -226,8 +226,7 @@ mod tests {
         assert_eq!(acked.check(3, instance_id(2), Some(None)), short(7, None));
         // A restarted member may lack entries 8 and 9. They are not committed, so Raft may have truncated them.
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 7)))), Ok(()));
-        // A member that runs an older version does not report the end of its log. Such a member is accepted without the check for lost
-        // entries.
+        // A member that does not report the end of its log is accepted without the check for lost entries.
         assert_eq!(acked.check(3, instance_id(2), None), Ok(()));
         // The leader has committed more entries in the meantime.
         assert_eq!(acked.settled(3, instance_id(1), VOTE, Some(id(2, 12))).unwrap().index, 9);

@@ -8,23 +8,16 @@
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 use ursa_proto::peer::raft_client::RaftClient;
 use ursa_proto::peer::{Answer, Call};
 
 /// The stream to one follower.
 #[derive(Debug, Default)]
-pub(crate) enum AppendStream {
-    #[default]
-    Closed,
-    Open(Box<Open>),
-    /// The follower runs an older version that does not support append streams. The leader sends unary calls until one fails, and then
-    /// tries a stream again.
-    Unary,
-}
+pub(crate) struct AppendStream(Option<Box<Open>>);
 
 #[derive(Debug)]
-pub(crate) struct Open {
+struct Open {
     calls: mpsc::Sender<Call>,
     answers: Streaming<Answer>,
 }
@@ -35,46 +28,24 @@ impl AppendStream {
     /// # Errors
     /// Returns the gRPC status that a unary call would return.
     pub(crate) async fn ask(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
-        match std::mem::take(self) {
-            Self::Closed => {}
-            // The stream may have ended since the last call. In that case, resend on a new stream: a repeated append is harmless.
-            Self::Open(open) => {
-                if open.calls.send(call.clone()).await.is_ok()
-                    && let Ok(answer) = self.hear(open).await
-                {
-                    return Ok(answer);
-                }
-            }
-            Self::Unary => return self.ask_unary(client, call).await,
+        // The stream may have ended since the last call. In that case, resend on a new stream: a repeated append is harmless.
+        if let Some(open) = self.0.take()
+            && open.calls.send(call.clone()).await.is_ok()
+            && let Ok(answer) = self.hear(open).await
+        {
+            return Ok(answer);
         }
         let (calls, sent) = mpsc::channel(1);
         // Queue the call before the stream is opened, so that both are sent in the same packet.
-        calls.try_send(call.clone()).map_err(|_| ended())?;
-        match client.appends(ReceiverStream::new(sent)).await {
-            Ok(answers) => {
-                let answers = answers.into_inner();
-                self.hear(Box::new(Open { calls, answers })).await
-            }
-            Err(status) if status.code() == Code::Unimplemented => self.ask_unary(client, call).await,
-            Err(status) => Err(status),
-        }
+        calls.try_send(call).map_err(|_| ended())?;
+        let answers = client.appends(ReceiverStream::new(sent)).await?.into_inner();
+        self.hear(Box::new(Open { calls, answers })).await
     }
 
     async fn hear(&mut self, mut open: Box<Open>) -> Result<Response<Answer>, Status> {
         let answer = open.answers.message().await?.ok_or_else(ended)?;
-        *self = Self::Open(open);
+        self.0 = Some(open);
         Ok(Response::new(answer))
-    }
-
-    async fn ask_unary(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
-        // Store the `Unary` state before sending, so that it is kept if this call times out. Otherwise the next call would first try to
-        // open a stream again, and would be as slow as this call.
-        *self = Self::Unary;
-        let answer = client.append(call).await;
-        if answer.is_err() {
-            *self = Self::Closed;
-        }
-        answer
     }
 }
 

@@ -32,12 +32,8 @@ pub enum InjectedLinkFault {
 #[derive(Debug)]
 pub struct LinkFaults {
     cuts: watch::Sender<BTreeMap<u64, InjectedLinkFault>>,
-    /// Simulates an older version, which does not report where its log ended at startup.
+    /// If set, this node does not report where its log ended at startup, so only the leader's Raft core can notice a lost entry.
     pub hides_log_end: AtomicBool,
-    /// If set, this node responds like an older version that does not support append streams.
-    pub knows_no_append_streams: AtomicBool,
-    /// If set, this node responds like an older version that does not know the call `ProposeIfCurrent`.
-    pub knows_no_follower_views: AtomicBool,
     /// If set, this node announces these feature levels instead of the ones that it really supports.
     pub announces: Mutex<Option<FeatureLevelRange>>,
     /// If set, an injected fault interrupts outgoing snapshot transfers at a given byte offset.
@@ -57,8 +53,6 @@ impl Default for LinkFaults {
         Self {
             cuts: watch::Sender::new(BTreeMap::new()),
             hides_log_end: AtomicBool::new(false),
-            knows_no_append_streams: AtomicBool::new(false),
-            knows_no_follower_views: AtomicBool::new(false),
             announces: Mutex::default(),
             snapshot: watch::Sender::new(None),
         }

@@ -60,16 +60,15 @@ pub(crate) struct Instance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
-    /// The instance ids of the member's current and earlier processes that, according to the member, this node may have recorded. `None` if
-    /// the member runs an older version that does not track them.
-    pub(crate) past: Option<Vec<Uuid>>,
+    /// The instance ids of the member's current and earlier processes that, according to the member, this node may have recorded.
+    pub(crate) past: Vec<Uuid>,
 }
 
 /// The identity of a member, as this node recorded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordedIdentity {
     instance: Instance,
-    /// Whether the member runs a version that tracks its own instance ids, and lists them in `PresentedIdentity::past`.
+    /// Whether the member tracked its own instance ids when it was recorded. It is false only in the first format of `peers.json`.
     keeps: bool,
 }
 
@@ -153,11 +152,11 @@ enum IdentityCheck {
 }
 
 fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> IdentityCheck {
-    // Before a member's new instance id is recorded, the member must list that id in `past`. Older versions send no such list, so their new
-    // id is recorded at once.
-    let later = match &found.past {
-        Some(past) if !past.contains(&found.instance.instance_id) => IdentityCheck::Introduce,
-        _ => IdentityCheck::Note,
+    // Before a member's new instance id is recorded, the member must list that id in `past`.
+    let past = &found.past;
+    let later = match past.contains(&found.instance.instance_id) {
+        true => IdentityCheck::Note,
+        false => IdentityCheck::Introduce,
     };
     let Some(RecordedIdentity { instance, keeps }) = known else {
         return later;
@@ -168,7 +167,6 @@ fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> Identit
     if instance.instance_id == found.instance.instance_id {
         return IdentityCheck::Same;
     }
-    let past = found.past.as_deref().unwrap_or_default();
     if past.contains(&instance.instance_id) {
         later
     } else if *keeps || !past.is_empty() {
@@ -315,7 +313,7 @@ impl KnownPeers {
         }
         let met = RecordedIdentity {
             instance: found.instance,
-            keeps: found.past.is_some(),
+            keeps: true,
         };
         self.change(writing, node, |entry| entry.met = Some(met)).await
     }

@@ -544,7 +544,10 @@ impl Shared {
             instance_id: Uuid::from_bytes(sixteen(&sender.boot)?),
         };
         let past = sender.past.as_ref().map(super::introduction::instance_ids).transpose()?;
-        let found = PresentedIdentity { instance, past };
+        let found = PresentedIdentity {
+            instance,
+            past: past.unwrap_or_default(),
+        };
         self.known.recognise(node, &found)?;
         self.check_levels(node, levels_of(sender))?;
         let end = sender.log_end.as_ref().map(|end| {

@@ -165,10 +165,6 @@ impl RaftService for Service {
     }
 
     async fn appends(&self, request: Request<Streaming<Call>>) -> Result<Response<Self::AppendsStream>, Status> {
-        #[cfg(any(test, debug_assertions))]
-        if self.peers.shared.faults.knows_no_append_streams.load(Ordering::Acquire) {
-            return Err(Status::unimplemented(""));
-        }
         let certified = request.extensions().get::<AuthenticatedPeer>().copied();
         let begin = (self.clone(), request.into_inner());
         let answers = futures::stream::try_unfold(begin, move |(service, mut calls)| async move {
@@ -222,10 +218,6 @@ impl RaftService for Service {
     }
 
     async fn propose_if_current(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        #[cfg(any(test, debug_assertions))]
-        if self.peers.shared.faults.knows_no_follower_views.load(Ordering::Acquire) {
-            return Err(Status::unimplemented(""));
-        }
         self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let (head, encoded) = wire::decode_with::<IfCurrentHead>(&payload)?;
             let deadline = Deadline::after(Duration::from_millis(head.wait_ms).min(LONGEST));

@@ -121,8 +121,8 @@ pub(crate) async fn arrived(peers: &RaftPeers, node: u64, id: &str, size: u64) -
             let have: SnapshotHave = wire::decode(&answer).map_err(CallError::InvalidResponse)?;
             Ok(if have.offset < size { have.offset } else { 0 })
         }
-        // The follower may run an older version that cannot report its progress, so send the snapshot from the beginning.
-        Err(CallError::Unimplemented | CallError::Broken(_)) => Ok(0),
+        // The progress is not known, so send the snapshot from the beginning.
+        Err(CallError::Broken(_)) => Ok(0),
         Err(error) => Err(error),
     }
 }

@@ -22,9 +22,6 @@ use crate::net::call::{CallError, Method};
 use crate::net::wire::{self, IfCurrent, IfCurrentHead, OnlyAt, Proposed};
 use crate::net::{PeerConnectionClass, RaftPeers};
 
-/// Programs that support this feature level know the call `ProposeIfCurrent`.
-const SINCE_LEVEL: u32 = 2;
-
 impl Store {
     /// Returns this node's view, and the basis with which [`Store::propose_on`] commits a write that was planned on it. Returns `None` if
     /// the write needs a read barrier, as while no leader is in contact.
@@ -39,17 +36,12 @@ impl Store {
         })
     }
 
-    /// Returns the leader, if it is another node that has just been heard and that accepts writes planned on a follower's view.
+    /// Returns the leader, if it is another node that has just been heard.
     fn heard_leader(&self) -> Option<(&RaftPeers, u64)> {
         let (peers, leader) = (self.inner.peers.as_ref()?, (*self.inner.leader.borrow())?);
         let shared = &peers.shared;
         let is_heard = shared.leader_heard.lock().is_some_and(|at| at.elapsed() <= shared.lease());
-        let knows = shared
-            .announced
-            .borrow()
-            .get(&leader)
-            .is_some_and(|levels| levels.max >= SINCE_LEVEL);
-        (leader != peers.node_id() && is_heard && knows && self.refusing().is_none()).then_some((peers, leader))
+        (leader != peers.node_id() && is_heard && self.refusing().is_none()).then_some((peers, leader))
     }
 
     /// Like [`Store::propose`], but only if the view that [`Store::provisional`] returned with `basis` was up to date. Give the changeset

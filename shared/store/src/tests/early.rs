@@ -1,6 +1,4 @@
 //! Tests of writes that a node computes from its local view, without a read barrier.
-use std::sync::atomic::Ordering;
-
 use futures::FutureExt;
 use ursa_runtime::lease::Deadline;
 use ursa_state::{ApplyOutcome, CommitCondition, StoreView};
@@ -148,24 +146,4 @@ async fn follower_writes_on_its_view_only_if_the_leader_has_no_newer_one() {
     let late = follower.propose_on(caught_up, set("n", 100)).await;
     assert!(matches!(late, Err(LeaderWriteError::Deposed)), "{late:?}");
     assert_eq!(value(&follower.read().await.unwrap(), "n"), Some(4));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn older_leader_sends_a_follower_back_to_the_read_barrier() {
-    let group = RaftTestGroup::of_three_with(patient()).await;
-    let leader = group.leader().await;
-    let (leading, follower) = (group.store(leader), group.store(leader % 3 + 1));
-    write(leading, "n", 1).await.unwrap();
-    let (basis, _) = follower_view(follower, 1).await;
-    let faults = &leading.peers().unwrap().shared.faults;
-    faults.knows_no_follower_views.store(true, Ordering::Release);
-    let refused = follower.propose_on(basis, set("n", 100)).await;
-    assert!(matches!(refused, Err(LeaderWriteError::Deposed)), "{refused:?}");
-    // Once the leader has announced the levels of version 0.4, the follower does not even try.
-    *faults.announces.lock() = Some(crate::level::FeatureLevelRange::UNANNOUNCED);
-    wait::until("the follower offers no view", async || {
-        follower.provisional().await.is_none().then_some(())
-    })
-    .await;
-    write(follower, "n", 2).await.unwrap();
 }

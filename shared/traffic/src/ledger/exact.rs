@@ -36,7 +36,7 @@ fn step_of(time: u64) -> u64 {
     time - time % STEP
 }
 
-/// Returns until when the proxy's next report is expected. An older sidecar sends no report when its calls end, so its silence counts as
+/// Returns until when the proxy's next report is expected. Kuma's sidecar sends no report when its calls end, so its silence counts as
 /// late only for the longest interval between reports.
 pub(super) fn expected_until(now: u64, report: &TrafficReport) -> u64 {
     match report.continues {
@@ -48,7 +48,7 @@ pub(super) fn expected_until(now: u64, report: &TrafficReport) -> u64 {
 
 /// Returns when the period of a report began that arrives `now`. `last` describes the proxy's previous report.
 pub(super) fn period_start(now: u64, report: &TrafficReport, last: Option<&Reporter>) -> u64 {
-    // The period of an older sidecar includes the idle time before its calls.
+    // The period of Kuma's sidecar includes the idle time before its calls.
     let longest = if report.continues { u64::MAX } else { SILENT };
     let began = now.saturating_sub(report.seconds.min(longest));
     // `seconds` lacks the time that the report was on its way. But an announced period began before its announcement arrived.
@@ -235,9 +235,9 @@ mod tests {
         report(&mut ledger, (61, 52), 0, 0, false);
         assert_eq!(since_ten(&ledger, 70, true), (0, 60, 0));
 
-        let mut of_older_sidecar = TrafficCounters::default();
-        report(&mut of_older_sidecar, (9, 2), 20, 0, false);
-        assert_eq!([38, 39].map(|at| since_ten(&of_older_sidecar, at, true).2), [29, 0]);
+        let mut of_kuma_dp = TrafficCounters::default();
+        report(&mut of_kuma_dp, (9, 2), 20, 0, false);
+        assert_eq!([38, 39].map(|at| since_ten(&of_kuma_dp, at, true).2), [29, 0]);
     }
 
     #[test]

@@ -32,8 +32,7 @@ pub(super) fn of_permissions(permissions: &RbacPlan, trusted: &[String]) -> Admi
     }
 }
 
-/// Returns the trust domains that may have connections at an HTTP port. The routes list single callers, but only since 0.7. This list is
-/// the one that a proxy has from earlier releases too.
+/// Returns the trust domains that may have connections at an HTTP port. The routes list single callers.
 pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> AdmittedCallers {
     let permissions = routes.and_then(|routes| routes.routes.first()?.permissions.as_ref());
     let allowed: Option<CallerSet> = permissions.map(|permissions| callers(&permissions.allow).collect());

@@ -95,8 +95,6 @@ impl Injector {
         };
         match within(QUOTA_TIMEOUT, Box::pin(read)).await {
             Ok(Ok(is_required)) => return is_required,
-            // An older chart does not grant these lists.
-            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {}
             Ok(Err(error)) => warn!(namespace, error = %ErrorChain(&error), "cannot read the quotas: the sidecar gets no CPU limit"),
             Err(_) => warn!(
                 namespace,

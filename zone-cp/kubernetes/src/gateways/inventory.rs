@@ -114,10 +114,12 @@ impl Inventory {
             true => vec![None],
             false => namespaces.iter().map(Some).collect(),
         };
-        let lacks_budgets = access.may_lack_permission(Type::Budget.kind());
         for namespace in namespaces {
-            watches.extend((!lacks_budgets).then_some((Type::Budget, namespace, None)));
-            watches.extend([(Type::Secret, namespace, None), (Type::Deployment, namespace, Some(OWNER))]);
+            watches.extend([
+                (Type::Budget, namespace, None),
+                (Type::Secret, namespace, None),
+                (Type::Deployment, namespace, Some(OWNER)),
+            ]);
         }
         for (number, (kind, namespace, labels)) in watches.iter().copied().enumerate() {
             let watch = Watch::<DynamicObject> {
@@ -141,7 +143,7 @@ impl Inventory {
                 .filter_map(|(number, (_, namespace, _))| Some((number, namespace.cloned()?)))
                 .collect(),
             watches: watches.into_iter().map(|(kind, ..)| (kind, None)).collect(),
-            missing: BTreeSet::from_iter(lacks_budgets.then_some(Type::Budget)),
+            missing: BTreeSet::new(),
         }
     }
 

@@ -349,12 +349,7 @@ fn mesh_or_an_option_that_would_be_ignored_is_refused_and_the_gateway_keeps_serv
 
 #[test]
 fn gateway_has_exactly_one_disruption_budget() {
-    for (namespace, gateway, is_granted, has_own) in [
-        ("shop", "edge", true, false),
-        ("shop", "other", true, true),
-        ("bank", "edge", true, true),
-        ("bank", "edge", false, false),
-    ] {
+    for (namespace, gateway, has_own) in [("shop", "edge", false), ("shop", "other", true), ("bank", "edge", true)] {
         let mut cluster = Cluster::new();
         cluster.put_gateway(json!({}), http());
         let selector = json!({"matchLabels": {"gateway.networking.k8s.io/gateway-name": gateway}});
@@ -365,10 +360,7 @@ fn gateway_has_exactly_one_disruption_budget() {
             "edge-ursa",
             json!({"metadata": {"labels": {OWNER: "edge.shop"}}}),
         );
-        let mut inventory = cluster.inventory();
-        if !is_granted {
-            inventory.lose(Type::Budget);
-        }
+        let inventory = cluster.inventory();
         let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
         let is_written = translated.gateways[0].workload.iter().any(|(kind, _)| *kind == Type::Budget);
         assert_eq!(

@@ -163,7 +163,7 @@ pub(super) fn budget(objects: &[(Type, Value)], inventory: &Inventory) -> Option
             && !other.labels().contains_key(OWNER)
             && (other.metadata.name == metadata.name || selects() == Some(true))
     };
-    let is_wanted = !inventory.lacks(Type::Budget) && !inventory.all(Type::Budget).any(competes);
+    let is_wanted = !inventory.all(Type::Budget).any(competes);
     // `maxUnavailable` lets a node drain even if the Gateway has only one Pod.
     let spec = json!({"selector": selector, "maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow"});
     is_wanted.then(|| json!({"apiVersion": "policy/v1", "kind": Type::Budget.kind(), "metadata": metadata, "spec": spec}))

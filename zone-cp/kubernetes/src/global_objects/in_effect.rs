@@ -59,7 +59,7 @@ impl Answers {
 /// Returns the sentence for a ready object, or the status of an object that some proxy does not run.
 fn verdict(answer: Option<&PropagationStatus>) -> Result<String, Progress> {
     let Some(answer) = answer else {
-        return Ok("What the proxies run is not known: the global control plane is of an earlier version".to_owned());
+        return Ok("What the proxies run is not known: the global control plane does not report it".to_owned());
     };
     Progress::of_proxies(answer)
 }

@@ -211,7 +211,7 @@ pub(super) fn volumes() -> [Volume; 2] {
 }
 
 /// Mounts the folder for the stored configuration in the sidecar's container, and returns its volume. If the zone has switched that off, it
-/// tells the sidecar instead. Both are variables, because an image before 0.7 refuses unknown flags.
+/// tells the sidecar instead.
 ///
 /// The file has private keys, so the volume is in memory. It outlives a container, but not the Pod or a reboot.
 /// Source: <https://kubernetes.io/docs/concepts/storage/volumes/#emptydir>.

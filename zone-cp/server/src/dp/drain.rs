@@ -65,7 +65,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Maximum time that the drain of a workload's last proxy waits for a replacement proxy that is starting. A short wait is enough, because
 /// an Envoy accepts its listeners within tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
-/// The query string that a proxy sends if it understands the field `last` in the response. Older proxies send no query string.
+/// The query string with which a proxy asks to stay in service if no other proxy can take its calls.
 const KEEP_LAST: &str = "keep_last=true";
 /// Maximum number of proxies that a drain response lists by name.
 const MAX_NAMED: usize = 10;

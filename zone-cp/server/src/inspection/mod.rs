@@ -138,7 +138,7 @@ impl ProxyInspector {
             kri: kri.to_string(),
             cause: service.cause,
         });
-        // Clients of 0.6 cannot read the newer cause, so it has a list of its own.
+        // The API has a list of its own for this cause.
         let (widely_permitted, items) = all.partition(|service| service.cause == ServiceLoadCause::WidelyPermitted);
         Ok(LoadedServices {
             on_demand: served.chosen.is_some(),

@@ -198,7 +198,7 @@ impl Comparer {
             resources: all.iter().take(SHOWN).map(|compared| compared.0.clone()).collect(),
             resource_count: all.len(),
             warnings,
-            closes: Some(closes),
+            closes,
             close_count,
             ..ProxyGroup::default()
         };

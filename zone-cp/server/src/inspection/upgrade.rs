@@ -97,9 +97,6 @@ async fn ask(zone: &ProxyInspector, proxy: &ProxyId, order: ProxyUpgradeCommand)
     };
     let answer = match zone.desk.ask(proxy, request).await {
         Ok(answer) => answer,
-        Err(why) if ursa_model::older_messages::refuses_admin_path(&why.to_string(), ROUTE) => {
-            return UpgradeState::Blocked("its proxies are older than 0.5: run `ursactl vm upgrade` there".to_owned());
-        }
         Err(why) => return UpgradeState::Blocked(why.to_string()),
     };
     match (serde_json::from_slice(&answer), order) {

@@ -31,9 +31,7 @@ async fn expect_state(mesh: &OutageMesh, chat: &FakeWebhook, services: &[&str], 
             .any(|one| one["service"] == service && one["state"] == state)
     };
     let what = format!("each alarm is {state}");
-    // A zone before 0.6 keeps an alarm without calls for some minutes.
-    let seconds = if std::env::var_os("OLDER_PROGRAMS").is_some() { 400 } else { 150 };
-    let wait = ConditionWaiter::new(&what).deadline(Duration::from_secs(seconds));
+    let wait = ConditionWaiter::new(&what).deadline(Duration::from_secs(150));
     wait.for_state(list, |list| {
         items(list, "missing").is_empty() && services.iter().all(|service| has(list, *service))
     })

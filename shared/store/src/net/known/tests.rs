@@ -14,13 +14,8 @@ fn instance(folder: u128, start: u64, instance_id: u128) -> Instance {
 }
 
 fn shown(instance: Instance, past: &[u128]) -> PresentedIdentity {
-    let past = Some(past.iter().map(|n| id(*n)).collect());
+    let past = past.iter().map(|n| id(*n)).collect();
     PresentedIdentity { instance, past }
-}
-
-/// A member whose program does not store instance ids.
-fn old(instance: Instance) -> PresentedIdentity {
-    PresentedIdentity { instance, past: None }
 }
 
 fn open(disk: &SimDisk) -> KnownPeers {
@@ -93,18 +88,19 @@ async fn copied_data_folder_is_rejected_however_often_it_starts() {
 }
 
 #[tokio::test]
-async fn older_peers_without_instance_ids_are_checked_by_start_count() {
-    let known = open(&SimDisk::new(1));
-    known.meet(2, old(instance(20, 3, 1))).await.unwrap();
-    assert_eq!(
-        known.meet(2, old(instance(20, 2, 9))).await,
-        Err(PeerCallRejection::OlderCopy { node: 2 })
-    );
-    assert_eq!(
-        known.meet(2, old(instance(20, 3, 9))).await,
-        Err(PeerCallRejection::Doubled { node: 2 })
-    );
-    known.meet(2, old(instance(20, 4, 2))).await.unwrap();
+async fn member_in_the_first_peers_file_format_is_checked_by_start_count() {
+    let disk = SimDisk::new(1);
+    drop(open(&disk));
+    let text = format!(r#"{{"2":{{"folder":"{}","start":4,"boot":"{}"}}}}"#, id(20), id(2));
+    disk.damage("/node/peers.json".as_ref(), |bytes| *bytes = text.into_bytes())
+        .unwrap();
+    let known = open(&disk);
+    for (start, refusal) in [
+        (3, PeerCallRejection::OlderCopy { node: 2 }),
+        (4, PeerCallRejection::Doubled { node: 2 }),
+    ] {
+        assert_eq!(known.meet(2, shown(instance(20, start, 9), &[])).await, Err(refusal));
+    }
     // The member is upgraded to a version that tracks instance ids. Its list of ids is still empty.
     let introduce = PeerCallRejection::Introduce {
         node: 2,
@@ -113,11 +109,7 @@ async fn older_peers_without_instance_ids_are_checked_by_start_count() {
     assert_eq!(known.meet(2, shown(instance(20, 5, 3), &[])).await, Err(introduce));
     known.meet(2, shown(instance(20, 5, 3), &[2, 3])).await.unwrap();
     // After the upgrade, the member is recognised by its instance ids. A higher start count is no longer enough.
-    for copy in [
-        old(instance(20, 6, 4)),
-        shown(instance(20, 6, 4), &[]),
-        shown(instance(20, 6, 4), &[2, 4]),
-    ] {
+    for copy in [shown(instance(20, 6, 4), &[]), shown(instance(20, 6, 4), &[2, 4])] {
         assert_eq!(known.meet(2, copy).await, Err(PeerCallRejection::OlderCopy { node: 2 }));
     }
 }
@@ -166,7 +158,7 @@ async fn crash_looping_node_is_never_mistaken_for_a_copy() {
         let reach = if away { 0 } else { draw(4) };
         let show = |known: &KnownPeers| PresentedIdentity {
             instance: instance(20, start, instance_id),
-            past: Some(known.possible(2)),
+            past: known.possible(2),
         };
         if reach >= 1 {
             match b.meet(1, show(&known)).await {
@@ -198,7 +190,7 @@ async fn crash_looping_node_is_never_mistaken_for_a_copy() {
     for start in [201, 300, 399, 400, 900] {
         let found = PresentedIdentity {
             instance: instance(20, start, 9999),
-            past: Some(copied.possible(2)),
+            past: copied.possible(2),
         };
         assert_eq!(b.meet(1, found).await, Err(PeerCallRejection::OlderCopy { node: 1 }));
     }

@@ -69,8 +69,7 @@ pub enum MemberChange {
 #[serde(tag = "done", rename_all = "snake_case")]
 pub enum MemberChangeOutcome {
     Invited {
-        /// The id of the new node. It is missing if the leader runs an older version that does not choose ids.
-        #[serde(default)]
+        /// The id of the new node.
         node: u64,
         /// The join token. Give it only to the new node. The group stores only its digest.
         token: String,

@@ -278,30 +278,3 @@ async fn rolling_restart_refuses_no_write() {
     .await;
     group.level().await;
 }
-
-/// Two of three nodes behave like an older version that has no append streams. The test restarts nodes to close the streams that are
-/// already open.
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_uses_unary_appends_for_older_nodes() {
-    let mut group = RaftTestGroup::new(3, patient());
-    let older = |store: &Store| {
-        StoreTestProbe(store)
-            .faults()
-            .knows_no_append_streams
-            .store(true, Ordering::Release)
-    };
-    for id in [1, 2] {
-        group.node(id).start_after(older).await.unwrap();
-    }
-    group.node(3).start().await.unwrap();
-    let leader = group.leader().await;
-    write(group.store(leader), "a", 1).await.unwrap();
-    group.level().await;
-    for id in (1..=3).filter(|id| *id != leader) {
-        group.node(id).kill().await;
-        group.node(id).start().await.unwrap();
-        write(group.store(leader), "a", 1 + id).await.unwrap();
-        group.level().await;
-    }
-    assert_eq!(group.leader().await, leader, "none of that is a reason for an election");
-}

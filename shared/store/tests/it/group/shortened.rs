@@ -175,7 +175,6 @@ async fn leader_survives_a_follower_with_a_truncated_log() {
     let folder = group.folder(cut_one);
     cut_tail(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
-    // Simulate an older version that does not report the end of its log.
     let silent = |store: &ursa_store::Store| {
         StoreTestProbe(store)
             .faults()

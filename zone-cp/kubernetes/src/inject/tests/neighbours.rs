@@ -27,7 +27,7 @@ fn pod_keeps_its_pull_secrets_and_evictable_volumes_beside_those_of_the_sidecar(
     assert_eq!(lists(&pod(json!({})), &sidecar()), json!([null, "ursa-sidecar"]));
     assert_eq!(lists(&pod(json!({})), &private)[0], json!([{"name": "a"}, {"name": "b"}]));
     let mut own = pod(json!({"imagePullSecrets": [{"name": "own"}, {"name": "b"}]}));
-    own["metadata"]["annotations"] = json!({evictable: "cache", "ursa.io/restarted-for": "7"});
+    own["metadata"]["annotations"] = json!({evictable: "cache"});
     assert_eq!(
         lists(&own, &private),
         json!([[{"name": "own"}, {"name": "b"}, {"name": "a"}], "cache,ursa-sidecar"])

@@ -34,15 +34,3 @@ fn stored_config_is_in_memory_unless_switched_off_and_needs_no_flag() {
         assert_eq!(on.0.args, off.0.args);
     }
 }
-
-#[test]
-fn gateway_with_an_older_image_keeps_its_volumes() {
-    for (tag, is_older) in [("0.6.2", true), ("0.7.0", false), ("0.10.6.1", false), ("latest", false)] {
-        let [injected, gateway] = proxies(&Sidecar {
-            image: format!("registry:5000/ursa-proxy:{tag}"),
-            ..sidecar()
-        });
-        assert_eq!(gateway.1 == containers::volumes(), is_older, "{tag}");
-        assert_eq!(state_medium(&injected), Some("Memory"), "a ContainerPatch may choose a newer image");
-    }
-}

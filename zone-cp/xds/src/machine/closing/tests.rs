@@ -243,16 +243,3 @@ fn refused_routes_cut_the_caller_off_when_later_routes_are_accepted() {
     envoy.change(&mut machine, &["ac"], usize::MAX);
     assert_eq!((envoy.callers().as_str(), machine.pending()), ("ac", None));
 }
-
-#[test]
-fn routes_from_an_earlier_release_replace_no_chain_at_the_upgrade() {
-    let mut envoy = Envoy::new(XdsType::Route);
-    envoy.connect("ab", 0);
-    for ((kind, name), held) in envoy.held.iter_mut().filter(|((kind, _), _)| *kind == XdsType::Route) {
-        *held = XdsResource::new(*kind, name, "only-a-hash".into(), held.bytes.to_vec());
-    }
-    let mut machine = envoy.connect("ab", 0);
-    assert_eq!(envoy.replaced, [1, 1]);
-    envoy.change(&mut machine, &["a"], usize::MAX);
-    assert_eq!(envoy.callers(), "a");
-}
