@@ -188,6 +188,7 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ("addresses", crate::proxy_faults::addresses(evidence)),
         ("collectors", crate::proxy_faults::collectors(evidence)),
         ("hot-restarts", crate::proxy_faults::hot_restarts(evidence)),
+        ("stale-configs", crate::proxy_faults::stale_configs(evidence)),
         ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),

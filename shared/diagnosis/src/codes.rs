@@ -73,6 +73,7 @@ codes! {
     Configuration "configuration" Never("it becomes `proxies-behind`"), "An Envoy refuses its configuration";
     ProxiesRefused "proxies-refused" Never("anybody who reaches the port can cause it"), "A control plane has refused a proxy in the last hour, and it has not connected since";
     StoredConfig "stored-config" Never("the outage is over"), "Proxies have started from their stored configuration, and connected in the last day";
+    StaleConfigs "stale-configs" Failures, "A proxy can neither update nor remove its stored configuration";
     Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
     Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
     HotRestarts "hot-restarts" Warnings, "A sidecar measures no latency since a failed hot restart";

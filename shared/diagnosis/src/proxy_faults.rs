@@ -3,7 +3,7 @@
 use ursa_model::{
     Kind, Resource,
     kind::dataplane::{Dataplane, InboundState},
-    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, InboundPortFault, LATENCY_UNMEASURED, failing_handshakes},
+    proxy_faults::{ADDRESS_LOST, COLLECTOR_FAILING, InboundPortFault, LATENCY_UNMEASURED, STORED_CONFIG_STALE, failing_handshakes},
 };
 
 use crate::{CheckFinding, CheckStatus, IncidentEvidence, listed};
@@ -92,6 +92,23 @@ pub(crate) fn hot_restarts(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
         message,
         advice,
     )
+}
+
+/// Fails for proxies whose disk keeps an outdated stored configuration.
+pub(crate) fn stale_configs(evidence: &IncidentEvidence) -> Vec<CheckFinding> {
+    let message = "These proxies can neither update nor remove their stored configuration, so they may restart with old permissions";
+    let advice = "Repair the disk. If that needs a reboot, delete the file `stored-config` before the proxy starts";
+    let mut found = labelled(
+        evidence,
+        STORED_CONFIG_STALE.0,
+        |proxy| proxy.display_name().to_owned(),
+        message,
+        advice,
+    );
+    for finding in &mut found {
+        finding.verdict = CheckStatus::Failed;
+    }
+    found
 }
 
 /// Returns a warning that lists the proxies with this label, if there are any.

@@ -9,6 +9,7 @@
 //! | `faults.ursa.io/address` | `lost` | the sidecar |
 //! | `faults.ursa.io/collector` | `failing` | the sidecar |
 //! | `faults.ursa.io/latency` | `unmeasured` | the sidecar |
+//! | `faults.ursa.io/stored-config` | `stale` | the sidecar |
 //! | `ursa.io/redirected` | `all`; this is no fault | the sidecar |
 //!
 //! They are labels and not fields of the spec, so the user's own readiness fields stay as written, and earlier versions accept them.
@@ -29,6 +30,8 @@ pub const ADDRESS_LOST: (&str, &str) = ("faults.ursa.io/address", "lost");
 pub const COLLECTOR_FAILING: (&str, &str) = ("faults.ursa.io/collector", "failing");
 /// The label of a sidecar whose Envoy measures no latency since a failed hot restart, and its value.
 pub const LATENCY_UNMEASURED: (&str, &str) = ("faults.ursa.io/latency", "unmeasured");
+/// The label of a proxy that can neither update nor remove its stored configuration, and its value.
+pub const STORED_CONFIG_STALE: (&str, &str) = ("faults.ursa.io/stored-config", "stale");
 /// The label of a sidecar that also gets its machine's connections to addresses outside of the mesh, and its value.
 pub const CAPTURES_ALL: (&str, &str) = ("ursa.io/redirected", "all");
 

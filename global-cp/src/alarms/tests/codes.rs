@@ -11,7 +11,7 @@ use ursa_model::{
     Kind, Timestamp,
     kind::{rollout::RolloutPhase, secret},
     labels,
-    proxy_faults::LATENCY_UNMEASURED,
+    proxy_faults::{LATENCY_UNMEASURED, STORED_CONFIG_STALE},
     relay::RELAY,
 };
 use ursa_state::{
@@ -154,6 +154,7 @@ fn with_fault(code: FindingCode) -> Observation {
         FindingCode::ProxiesCutOff => ["web", "pay"].into_iter().for_each(|proxy| all.disconnect(proxy)),
         FindingCode::ProxiesOffline => all.disconnect("pay"),
         FindingCode::ProxiesBehind => all.insight("pay", "ursaBehind", json!({"since": "", "cause": "refused", "message": "why"})),
+        FindingCode::StaleConfigs => all.proxy("pay", &[STORED_CONFIG_STALE]),
         FindingCode::HotRestarts => all.proxy("pay", &[LATENCY_UNMEASURED]),
         FindingCode::Webhooks => all.event(events::EventReason::WebhooksMissing, events::EventSubject::zone("east")),
         FindingCode::Objects => all.event(

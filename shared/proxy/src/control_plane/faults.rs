@@ -1,8 +1,8 @@
 //! Reports the faults of the applications behind a sidecar's inbounds to the zone control plane: `POST /faults`, an extension of
 //! Ursa. The zone then prefers other instances, and names the fault in its diagnoses.
 //! The server side is `dp/faults.rs` in the zone control plane.
-//! The report also names a lost address of the machine, failing TLS handshakes, and failing exports to collectors. It says
-//! whether the machine redirects all outbound connections.
+//! The report also names a lost address of the machine, failing TLS handshakes, failing exports to collectors, and a stale stored
+//! configuration. It says whether the machine redirects all outbound connections.
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -67,6 +67,7 @@ struct Report {
     address_lost: bool,
     collector_failing: bool,
     latency_unmeasured: bool,
+    stored_config_stale: bool,
     captures_all: bool,
 }
 
@@ -220,6 +221,7 @@ impl Faults {
             address_lost,
             collector_failing: !failing(&self.exports).is_empty(),
             latency_unmeasured: matches!(self.uptimes, [Some(now), Some(before)] if now == before),
+            stored_config_stale: self.client.store().is_stale(),
             captures_all: self.captures_all,
         }
     }
@@ -231,6 +233,7 @@ impl Faults {
         (body["addressLost"], body["collectorFailing"]) = (json!(report.address_lost), json!(report.collector_failing));
         body["refusing"] = json!(report.refusing);
         body["latencyUnmeasured"] = json!(report.latency_unmeasured);
+        body["storedConfigStale"] = json!(report.stored_config_stale);
         body["capturesAll"] = json!(report.captures_all);
         body["dataplaneToken"] = json!(self.token.get());
         let body = Bytes::from(body.to_string());

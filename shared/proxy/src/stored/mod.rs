@@ -6,7 +6,7 @@
 //! ```
 //! Invariant: the file is absent, or has at least the rules that the proxy has acknowledged, also after a power loss. Only endpoints and
 //! names may be [`FLUSH_PERIOD`] older. The file never has the token. A running proxy keeps no copy of the resources in memory, unless the
-//! file cannot be written.
+//! file cannot be written. If the file can be neither written nor removed, [`ConfigStore::is_stale`] says so.
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, UdpSocket};
@@ -71,6 +71,8 @@ struct Shared {
     is_stalled: AtomicBool,
     /// Set when a record is missing. This process then stores nothing any more.
     is_abandoned: AtomicBool,
+    /// Set while a file that is out of date cannot be removed.
+    is_stale: AtomicBool,
 }
 
 /// The content of the file that a proxy found at its start.
@@ -128,11 +130,17 @@ impl ConfigStore {
             commands: Mutex::default(),
             is_stalled: false.into(),
             is_abandoned: false.into(),
+            is_stale: false.into(),
         })))
     }
 
     pub(crate) fn is_on(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Whether the disk keeps a file that is out of date. Once the disk is writable again, a restart could use that file.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.0.as_ref().is_some_and(|shared| shared.is_stale.load(Ordering::SeqCst))
     }
 
     /// Reads from the file of the previous run. Returns `None` without one, and once this run has its bootstrap.
@@ -202,7 +210,7 @@ impl ConfigStore {
             .and_then(|writer| tasks.spawn_thread("stored-config", TaskExitPolicy::Ignore, |_| writer.run(queue)));
         if let Err(error) = started {
             self.abandon(&error.to_string());
-            return remove_file(&shared.path);
+            return shared.remove_file();
         }
         *shared.commands.lock() = Some(commands.clone());
         tasks.spawn("stored-config-flush", TaskExitPolicy::Ignore, |cancel| async move {
@@ -236,7 +244,7 @@ impl ConfigStore {
                 return;
             }
             shared.is_stalled.store(true, Ordering::SeqCst);
-            let _late = within(DISK_TIMEOUT, tokio::task::spawn_blocking(move || remove_file(&shared.path))).await;
+            let _late = within(DISK_TIMEOUT, tokio::task::spawn_blocking(move || shared.remove_file())).await;
         })
     }
 
@@ -261,7 +269,7 @@ impl ConfigStore {
         let Some(shared) = &self.0 else { return };
         shared.previous.lock().take();
         if !self.send(Command::SetRefused(true)) {
-            remove_file(&shared.path);
+            shared.remove_file();
         }
     }
 
@@ -279,7 +287,7 @@ impl ConfigStore {
     pub(crate) fn discard(&self) {
         let Some(shared) = &self.0 else { return };
         shared.previous.lock().take();
-        remove_file(&shared.path);
+        shared.remove_file();
     }
 
     /// Queues a command. Returns `false` if the writer has not been started.
@@ -294,6 +302,10 @@ impl ConfigStore {
 }
 
 impl Shared {
+    fn remove_file(&self) {
+        self.is_stale.store(!remove_file(&self.path), Ordering::SeqCst);
+    }
+
     fn abandon(&self, reason: &str) {
         if !self.is_abandoned.swap(true, Ordering::SeqCst) {
             self.metrics.stored_config_write_failures.inc();
@@ -302,9 +314,11 @@ impl Shared {
     }
 }
 
-/// Removes the file, and logs a failure.
-fn remove_file(path: &Path) {
-    if let Err(error) = file::remove(path) {
+/// Removes the file, and logs a failure. Returns whether it is gone.
+fn remove_file(path: &Path) -> bool {
+    let removed = file::remove(path);
+    if let Err(error) = &removed {
         warn!(file = %path.display(), %error, "cannot remove the stored configuration, which may be out of date: delete it");
     }
+    removed.is_ok()
 }

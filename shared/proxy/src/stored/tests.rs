@@ -182,3 +182,18 @@ fn stored_config_needs_readiness_its_address_and_a_valid_workload_certificate() 
         assert_eq!(content.obstacle(now).is_some(), blocks);
     }
 }
+
+#[tokio::test]
+async fn stored_config_is_stale_while_it_can_be_neither_written_nor_removed() {
+    let fixture = StoreFixture::new();
+    fixture.acknowledge("1", b"").await;
+    assert!(!fixture.store.is_stale());
+    // Permissions do not stop root, but not even root can replace, unlink or empty a folder as a file.
+    std::fs::remove_file(fixture.path()).unwrap();
+    std::fs::create_dir_all(fixture.path().join("content")).unwrap();
+    fixture.acknowledge("2", b"").await;
+    assert!(fixture.store.is_stale());
+    std::fs::remove_dir_all(fixture.path()).unwrap();
+    fixture.wait_for(Some("2")).await;
+    wait::for_state("the flag", async || fixture.store.is_stale(), |is_stale| !is_stale).await;
+}

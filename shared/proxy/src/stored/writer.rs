@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
+use super::Shared;
 use super::content::StoredContent;
 use super::file::{self, RecordLog};
 use super::record::Record;
-use super::{Shared, remove_file};
 
 /// The log is compacted when it exceeds twice its size after the last compaction by this many bytes.
 const SLACK_BYTES: u64 = 1024 * 1024;
@@ -70,7 +70,7 @@ impl Writer {
                 self.shared.abandon(&error.to_string());
             }
             if self.shared.is_abandoned.load(Ordering::SeqCst) {
-                return remove_file(&self.shared.path);
+                return self.shared.remove_file();
             }
             if is_last {
                 return;
@@ -109,7 +109,7 @@ impl Writer {
             // During a hot restart, the file belongs to the process to which the control plane sends responses.
             false if !self.has_news || !(has_response || (is_flush && !file::is_in_use(path))) => Ok(()),
             false if self.is_refused || self.shared.is_stalled.load(Ordering::SeqCst) || (self.has_failed && !is_flush) => {
-                remove_file(path);
+                self.shared.remove_file();
                 Ok(())
             }
             false => self.write_file(),
@@ -129,7 +129,7 @@ impl Writer {
             self.has_news = true;
             return Ok(());
         }
-        remove_file(&self.shared.path);
+        self.shared.remove_file();
         info!("removed the stored configuration, because the control plane refuses this proxy");
         self.move_to_memory()
     }
@@ -138,6 +138,7 @@ impl Writer {
     fn write_file(&mut self) -> io::Result<()> {
         let Shared { path, is_stalled, .. } = &*self.shared;
         self.log = RecordLog::on_disk(path, &self.log.content()?, || !is_stalled.load(Ordering::SeqCst))?;
+        self.shared.is_stale.store(false, Ordering::SeqCst);
         self.limit = limit_of(&self.log);
         if std::mem::take(&mut self.has_failed) {
             info!(file = %path.display(), "the configuration is stored again");
@@ -153,7 +154,7 @@ impl Writer {
             warn!(%file, %error, "cannot store the configuration: for now, a restart of this proxy needs a control plane");
         }
         let moved = self.move_to_memory();
-        remove_file(&self.shared.path);
+        self.shared.remove_file();
         moved
     }
 

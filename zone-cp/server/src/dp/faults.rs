@@ -25,7 +25,9 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::dataplane::Dataplane,
     labels::MAX_LABELS,
-    proxy_faults::{self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, InboundPortFault, LATENCY_UNMEASURED},
+    proxy_faults::{
+        self, ADDRESS_LOST, CAPTURES_ALL, COLLECTOR_FAILING, DISCONNECTED, InboundPortFault, LATENCY_UNMEASURED, STORED_CONFIG_STALE,
+    },
 };
 use ursa_zone_world::{phase, proxy::ProxyId};
 
@@ -54,6 +56,8 @@ struct Report {
     collector_failing: bool,
     /// Whether Envoy has stopped merging its histograms.
     latency_unmeasured: bool,
+    /// Whether the disk keeps a stored configuration that is out of date.
+    stored_config_stale: bool,
     /// Whether the machine redirects all outbound connections.
     captures_all: bool,
 }
@@ -121,6 +125,7 @@ fn labels(stored: &Resource, report: &Report) -> Labels {
         report.address_lost.then_some(ADDRESS_LOST),
         report.collector_failing.then_some(COLLECTOR_FAILING),
         report.latency_unmeasured.then_some(LATENCY_UNMEASURED),
+        report.stored_config_stale.then_some(STORED_CONFIG_STALE),
         report.captures_all.then_some(CAPTURES_ALL),
     ];
     let all = all.chain(
