@@ -128,6 +128,10 @@ pub struct Changeset {
     /// The user who requested the change, for the audit trail. Empty for the control plane itself.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub actor: String,
+    /// For each op, in order: the creation time of the resource, if the op creates it and that time is not `at`. Only a zone in Kubernetes
+    /// sets it, when it restores resources from their objects. Its store has one node, so the field needs no feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub created: Vec<Option<Timestamp>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -112,7 +112,10 @@ impl StoreState {
         let mut rejected = None;
         for (i, op) in set.ops.iter().enumerate() {
             let result = match op {
-                WriteOp::Put(put) => self.put(put, revision, at, &mut touched),
+                WriteOp::Put(put) => {
+                    let created = set.created.get(i).copied().flatten().map_or(at, |created| created.min(at));
+                    self.put(put, revision, created, at, &mut touched)
+                }
                 WriteOp::Delete { key, expect } => self.delete(key, *expect, &mut touched),
             };
             match result {
@@ -188,7 +191,14 @@ impl StoreState {
         }
     }
 
-    fn put(&mut self, put: &PutOp, revision: Revision, at: Timestamp, touched: &mut Touched) -> Result<WriteOpResult, WriteOpError> {
+    fn put(
+        &mut self,
+        put: &PutOp,
+        revision: Revision,
+        created: Timestamp,
+        at: Timestamp,
+        touched: &mut Touched,
+    ) -> Result<WriteOpResult, WriteOpError> {
         self.check(&put.key, put.expect)?;
         // Take the keys of stored resources where there are any, so that all their copies share one text.
         let owner = match &put.owner {
@@ -230,7 +240,7 @@ impl StoreState {
             spec,
             status,
             owner,
-            created: old.as_ref().map_or(at, |o| o.created),
+            created: old.as_ref().map_or(created, |o| o.created),
             modified: at,
             version: old.as_ref().map_or(1, |o| o.version.saturating_add(1)),
             create_revision: old.as_ref().map_or(revision, |o| o.create_revision),

@@ -87,6 +87,7 @@ pub(crate) fn changeset(ops: Vec<WriteOp>, actor: &str) -> Changeset {
         ops,
         global: None,
         actor: actor.to_owned(),
+        created: Vec::new(),
     }
 }
 

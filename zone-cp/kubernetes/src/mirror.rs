@@ -45,7 +45,7 @@ use self::{
 };
 use super::{
     MANAGER,
-    objects::{self, Installation},
+    objects::{self, ClusterResource, Installation},
     sides::{News, ObjectState, Sides, Write, Written},
     user_objects::UserObjects,
     watch::{Access, Update, Watch},
@@ -73,6 +73,22 @@ const REPEAT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_sec
 
 /// A watch event with the kind of its object.
 type WatchEvent = (Kind, Update<DynamicObject>);
+
+/// The creation times that resources get when they are restored. Without them, all would have the age of this process, and a reference that
+/// matches several services would mean another one after a restart.
+type CreationTimes = BTreeMap<ResourceKey, Timestamp>;
+
+fn creation_times(objects: &[ClusterResource]) -> CreationTimes {
+    objects.iter().filter_map(|one| Some((one.put.key.clone(), one.created?))).collect()
+}
+
+fn changeset(ops: Vec<WriteOp>, created: &CreationTimes) -> Changeset {
+    let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), ops);
+    if !created.is_empty() {
+        set.created = set.ops.iter().map(|op| created.get(op.key()).copied()).collect();
+    }
+    set
+}
 
 /// Progress of the mirroring: the store revision that the cluster has caught up with, and the writes that the cluster rejected.
 #[derive(Clone, Default)]
@@ -187,7 +203,7 @@ pub(super) async fn start(
             }
             mirror.publish(kind, list);
         }
-        let count = all.len();
+        let (count, created) = (all.len(), creation_times(&all));
         let ops = mirror.sides.begin(all, &unusable, &view);
         let global = match view.is_empty() {
             true => mirror.noted_global().await?,
@@ -199,7 +215,7 @@ pub(super) async fn start(
             ?global,
             "initial sync with the Kubernetes API is complete"
         );
-        mirror.store(ops, global).await?;
+        mirror.store(ops, global, &created).await?;
     }
     for (kind, told) in lists.into_iter().chain(later) {
         mirror.hear(kind, told).await;
@@ -415,19 +431,19 @@ impl Mirror {
     }
 
     async fn store_or_tell(&self, ops: Vec<WriteOp>) {
-        if let Err(error) = self.store(ops, None).await {
+        if let Err(error) = self.store(ops, None, &CreationTimes::new()).await {
             warn!(error = %format!("{error:#}"), "resources from the cluster could not be stored");
         }
     }
 
-    async fn store(&self, ops: Vec<WriteOp>, global: Option<GlobalRevision>) -> Result<()> {
+    async fn store(&self, ops: Vec<WriteOp>, global: Option<GlobalRevision>, created: &CreationTimes) -> Result<()> {
         let mut parts = pieces(ops, MAX_ENTRY);
         if parts.is_empty() && global.is_some() {
             parts.push(Vec::new());
         }
         let last = parts.len().saturating_sub(1);
         for (i, part) in parts.into_iter().enumerate() {
-            let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
+            let mut set = changeset(part, created);
             set.global = global.filter(|_| i == last);
             // Bypass `propose_everywhere`, which would wait until the cluster has the change.
             self.plane.store.propose(set).await?;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use ursa_backend::validation::{self, ResourceToValidate, ValidationFindings};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
-    FieldViolations, Kind, Labels, Resource, ResourceKey,
+    FieldViolations, Kind, Labels, Resource, ResourceKey, Timestamp,
     hash::hashed,
     kind::{self, KindScope, SpecEncoding, StorageTier, mesh_jwt::MeshJwt},
     labels::{self, KUBERNETES, WritingControlPlane, computed, is_label_value},
@@ -101,6 +101,8 @@ pub(super) struct ClusterResource {
     /// The object's `resourceVersion`. It grows with each change: Kubernetes 1.35 promises that, and earlier versions behave the same
     /// (<https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions>).
     pub(super) version: u64,
+    /// The object's `creationTimestamp`, for the kinds of which a reference means the oldest match.
+    pub(super) created: Option<Timestamp>,
     /// The [`ValidationFindings::defects`] of an object that a user wrote. With defects, the resource must not replace a valid version.
     pub(super) defects: FieldViolations,
 }
@@ -496,8 +498,16 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
         put,
         address,
         version,
+        created: created(kind, object),
         defects,
     }))
+}
+
+/// Returns [`ClusterResource::created`].
+fn created(kind: Kind, object: &DynamicObject) -> Option<Timestamp> {
+    let is_chosen_by_age = kind.descriptor().destination || kind == Kind::MeshOpenTelemetryBackend;
+    let time = object.creation_timestamp().filter(|_| is_chosen_by_age)?;
+    u64::try_from(time.0.as_millisecond()).ok().map(Timestamp)
 }
 
 /// Whether a status is a progress report, which says whether the object is in effect. Any other status is part of the resource.

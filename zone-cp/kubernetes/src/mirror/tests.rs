@@ -2,14 +2,11 @@
 
 use kube::ResourceExt;
 use serde_json::Value;
-use ursa_state::StoreState;
+use ursa_state::{StoreCommand, StoreState};
 
 use super::*;
 use crate::{
-    objects::{
-        ClusterResource,
-        tests::{bad_documents, place},
-    },
+    objects::tests::{bad_documents, place},
     watch::Availability,
 };
 
@@ -260,4 +257,21 @@ async fn zone_does_not_overwrite_an_object_with_an_invalid_edit() {
         matches!(&written, Written::Refused(why) if why.contains("cannot be used")),
         "{written:?}"
     );
+}
+
+#[test]
+fn services_keep_their_age_across_a_restart() {
+    let times = [("bank", "2024-06-01T00:00:00Z"), ("shop", "2024-01-01T00:00:00Z")];
+    let objects = times.map(|(namespace, time)| {
+        let metadata = json!({"name": "api", "namespace": namespace, "creationTimestamp": time});
+        let object = serde_json::from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap();
+        objects::read(Kind::MeshService, &object, &place()).unwrap().unwrap()
+    });
+    let (mut state, created) = (StoreState::default(), creation_times(&objects));
+    let ops = Sides::default().begin(objects.into(), &[], state.view());
+    // The store applies what it has read from its log.
+    let entry = serde_json::to_string(&StoreCommand::Change(changeset(ops, &created))).unwrap();
+    state.apply(1, &serde_json::from_str(&entry).unwrap());
+    let ages = Vec::from_iter(state.view().list(Kind::MeshService).map(|service| Some(service.created)));
+    assert_eq!(ages, times.map(|(_, time)| Timestamp::parse_rfc3339(time)));
 }

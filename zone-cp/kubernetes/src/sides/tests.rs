@@ -28,6 +28,7 @@ fn seen(put: &PutOp, version: u64) -> ClusterResource {
     ClusterResource {
         put: put.clone(),
         version,
+        created: None,
         defects: ursa_model::FieldViolations::default(),
         address: Address {
             namespace: None,
