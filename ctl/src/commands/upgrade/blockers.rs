@@ -32,11 +32,12 @@ fn catalog(client: &mut BlockingClient, role: ControlPlaneRole) -> Result<Resour
                 continue;
             };
             let labels = typed(&resource["labels"]).unwrap_or_default();
+            let status = resource.get("status").cloned();
             let spec = match kind.descriptor().encoding {
                 SpecEncoding::Json => resource["spec"].clone(),
                 SpecEncoding::Proto(_) => resource,
             };
-            let (status, owner, expect) = (None, None, WritePrecondition::Any);
+            let (owner, expect) = (None, WritePrecondition::Any);
             match role.tier(kind) {
                 StorageTier::Durable => ops.push(WriteOp::Put(PutOp {
                     key,

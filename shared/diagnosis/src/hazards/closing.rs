@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     hash::hashed,
@@ -16,19 +16,25 @@ use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
 use super::{
     MeshCheckCache, authorization,
+    identities::issuer,
     ports::{self, Port},
-    survey::namespace,
+    survey::{Proxy, namespace},
 };
-use crate::check::retries::{APPLY_COMMAND, quoted};
+use crate::{
+    check::retries::{APPLY_COMMAND, quoted},
+    health::insight_of,
+};
 
 /// The kinds that [`closing_ports`] reads.
-pub const READ_KINDS: [Kind; 9] = [
+pub const READ_KINDS: [Kind; 11] = [
     Kind::Mesh,
     Kind::Dataplane,
+    Kind::DataplaneInsight,
     Kind::MeshService,
     Kind::MeshExternalService,
     Kind::MeshGateway,
     Kind::MeshIdentity,
+    Kind::MeshTrust,
     Kind::MeshTLS,
     Kind::MeshTrafficPermission,
     Kind::MeshJWT,
@@ -66,6 +72,7 @@ pub fn closing_ports(catalog: &ResourceCatalog) -> BTreeSet<ClosingPort> {
     for mesh in catalog.list(Kind::Mesh) {
         let survey = MeshCheckCache::new(catalog, mesh.name());
         found.extend(behind_open_guards(&survey));
+        found.extend(without_certificate(&survey));
     }
     found
 }
@@ -109,6 +116,28 @@ fn behind_open_guards(survey: &MeshCheckCache) -> Vec<ClosingPort> {
     found
 }
 
+/// Returns the ports that a permission selects, and whose proxies get no certificate in a mesh with identities.
+fn without_certificate(survey: &MeshCheckCache) -> Vec<ClosingPort> {
+    if !survey.uses_identities(survey.identities()) {
+        return Vec::new();
+    }
+    let lacks_certificate = |proxy: &Proxy| match issuer(survey.identities(), proxy).filter(|issuer| issuer.spec.provider.is_some()) {
+        None => true,
+        // Only its zone knows whether an identity can issue. A connected proxy shows it, unless SPIRE gives it the certificate.
+        Some(issuer) => {
+            let insight = insight_of(&survey.catalog, &proxy.resource).filter(|insight| insight.is_online());
+            !issuer.spec.is_spire() && insight.is_some_and(|insight| insight.mtls.is_none_or(|mtls| mtls.issued_backend.is_empty()))
+        }
+    };
+    let reason =
+        "A permission selects it, and its proxy has no certificate. Let a MeshIdentity issue one, or else go on letting everybody in";
+    let closing = |port: &Port<'_>| {
+        let (_, command) = policy_for(port, survey, (Kind::MeshTLS, "plain-text"), &json!({"mode": "Permissive"}))?;
+        Some(ClosingPort::new(port, survey, reason.to_owned(), command))
+    };
+    survey.closed_ports(lacks_certificate).iter().filter_map(closing).collect()
+}
+
 /// Returns the labels that select the workload of a port, or else its proxy.
 fn selector(port: &Port<'_>) -> Labels {
     let proxy = &port.proxy.resource;
@@ -119,27 +148,33 @@ fn selector(port: &Port<'_>) -> Labels {
         .collect()
 }
 
-/// Returns the command that applies a MeshJWT without providers to a port. Returns `None` if another MeshJWT would override that one, or if
-/// it would also switch off the check at an HTTP port.
-fn exemption(port: &Port<'_>, survey: &MeshCheckCache) -> Option<String> {
+/// Returns a policy of this kind and name prefix for one port, and the command that applies it.
+fn policy_for(port: &Port<'_>, survey: &MeshCheckCache, (kind, prefix): (Kind, &str), conf: &Value) -> Option<(ParsedPolicy, String)> {
     let target = json!({"kind": "Dataplane", "labels": selector(port), "sectionName": port.section});
-    let name = hashed(&survey.mesh, "no-jwt", &[&target.to_string()]);
-    let spec = json!({"targetRef": target, "rules": [{"default": {"providers": []}}]});
+    let name = hashed(&survey.mesh, prefix, &[&target.to_string()]);
+    let spec = json!({"targetRef": target, "rules": [{"default": conf}]});
     let origin = if survey.catalog.role == ControlPlaneRole::Global {
         ResourceOrigin::Global
     } else {
         ResourceOrigin::Zone
     };
     let labels = Labels::from([(ORIGIN.to_owned(), origin.as_str().to_owned())]);
-    let document = json!({"type": Kind::MeshJWT.name(), "mesh": survey.mesh, "name": name, "labels": labels, "spec": spec});
-    let key = ResourceKey::new(Kind::MeshJWT, &survey.mesh, &name).ok()?;
+    let document = json!({"type": kind.name(), "mesh": survey.mesh, "name": name, "labels": labels, "spec": spec});
+    let key = ResourceKey::new(kind, &survey.mesh, &name).ok()?;
     let policy = ParsedPolicy::parse(Arc::new(Resource::unstored(key, labels, spec))).ok()?;
+    Some((policy, format!("printf %s {} {APPLY_COMMAND}", quoted(&document.to_string()))))
+}
+
+/// Returns the command that applies a MeshJWT without providers to a port. Returns `None` if another MeshJWT would override that one, or if
+/// it would also switch off the check at an HTTP port.
+fn exemption(port: &Port<'_>, survey: &MeshCheckCache) -> Option<String> {
+    let (policy, command) = policy_for(port, survey, (Kind::MeshJWT, "no-jwt"), &json!({"providers": []}))?;
     let proxies = survey.candidates(&policy).into_iter().filter_map(|proxy| proxy.parsed());
     let opens_http = proxies
         .flat_map(Port::inbounds)
         .any(|(other, inbound)| ports::is_http(inbound.protocol()) && other.is_selected_by(&policy));
     let is_off = survey.switched_off(&policy, ports::has_providers);
-    (is_off(port) && !opens_http).then(|| format!("printf %s {} {APPLY_COMMAND}", quoted(&document.to_string())))
+    (is_off(port) && !opens_http).then_some(command)
 }
 
 /// Returns the command that edits a policy where it was created.

@@ -115,3 +115,16 @@ fn spiffe_template_shared_across_namespaces_gets_a_warning() {
     );
     none(&told(&mut mesh, identity(&[], by_workload)));
 }
+
+#[test]
+fn port_without_a_certificate_stops_the_upgrade_until_its_command_is_run() {
+    let mut mesh = mesh(&[]);
+    assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
+    let uncertified = json!({"subscriptions": [{"connectTime": "2026-12-01T00:00:00Z"}]});
+    mesh.observe(Kind::DataplaneInsight, "backend-west", Labels::new(), uncertified);
+    let [port] = Vec::from_iter(closing_ports(&mesh.catalog())).try_into().unwrap();
+    assert_eq!(port.port, "port 8080 (http) of backend in west");
+    let offered: Value = serde_json::from_str(port.command.split('\'').nth(1).unwrap()).unwrap();
+    mesh.store(Kind::MeshTLS, "offered", Labels::new(), offered["spec"].clone());
+    assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
+}
