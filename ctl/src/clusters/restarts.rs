@@ -16,7 +16,7 @@ use super::waiting::{repeat, require, until};
 use super::workload::{Health, Workload};
 use crate::terminal::{note, print_step};
 
-const LOOPBACK_RISK: &str = "with a sidecar, a Pod sees every caller at 127.0.0.6. That breaks a database whose members take their peers' \
+const CALLER_ADDRESS_RISK: &str = "with a sidecar, a Pod sees every caller at 243.255.255.254. That breaks a database whose members take their peers' \
     addresses from the connection, such as Redis Cluster: first follow docs/guides/run-a-database-across-zones.md#redis-cluster";
 
 /// The fault of a workload that was broken before the command.
@@ -267,8 +267,8 @@ impl Restarts {
                 step.workload.namespace()
             ))
         };
-        let loopback = (self.with_sidecar && self.steps.iter().any(is_stateful)).then(|| LOOPBACK_RISK.to_owned());
-        self.steps.iter().filter_map(risk).chain(loopback).collect()
+        let of_addresses = (self.with_sidecar && self.steps.iter().any(is_stateful)).then(|| CALLER_ADDRESS_RISK.to_owned());
+        self.steps.iter().filter_map(risk).chain(of_addresses).collect()
     }
 
     /// Returns the commands of [`Self::run`] as comments.
@@ -422,7 +422,9 @@ mod tests {
             let set = workload("StatefulSet", "redis", &json!({"replicas": 3}));
             Restarts::new(vec![(set, None)], vec![pod("redis", traits)], with_sidecar).risks(&east())
         };
-        assert!(matches!(&risks("ready", true)[..], [set, peers] if set.contains("statefulset/redis") && peers.contains("127.0.0.6")));
+        assert!(
+            matches!(&risks("ready", true)[..], [set, peers] if set.contains("statefulset/redis") && peers.contains("243.255.255.254"))
+        );
         assert_eq!(risks("ready sidecar", false).len(), 1);
         assert!(risks("ready sidecar", true).is_empty());
     }

@@ -7,6 +7,7 @@
 //! - A change is applied completely or not at all, and can be repeated.
 //! - Open connections survive a change, and an uninstall.
 //! - While `keep` runs, a reload of the firewall lets nobody in, and breaks no connection.
+//! - An application does not take the sidecar's calls for local ones.
 //! - The ports of the SSH server are never redirected.
 //! - DNS is only redirected while a resolver runs.
 

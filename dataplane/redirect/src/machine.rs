@@ -18,7 +18,7 @@ const MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// The bit of CAP_NET_ADMIN in a set of capabilities (`linux/capability.h`).
 const NET_ADMIN: u32 = 12;
 /// The IPv6 source address from which the sidecar forwards inbound connections to the application (Kuma's "inbound passthrough"). For IPv4
-/// it is 127.0.0.6.
+/// it is 127.0.0.6, which the rules translate (`ursa.nft`).
 pub const PASSTHROUGH6: &str = "::6";
 
 /// Read access to a machine's state, through its files.

@@ -16,12 +16,12 @@ pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"]
 /// has this address, so it changes the path of no packet.
 pub(crate) const CAPTURE_MARK: &str = "241.0.0.0/32";
 
-/// The route for the address by which a sidecar tests the rules, if no default range holds it.
+/// The route for the address by which a sidecar tests the rules and at which applications see their callers, if no default range holds it.
 pub(crate) const PROBE_ROUTE: &str = "243.255.255.254/32";
 /// The metric that marks a route as ours, if its range is not in [`VIRTUAL_IPS`].
 pub(crate) const ROUTE_METRIC: &str = "5678";
 /// The kernel modules that the rules need.
-pub const MODULES: &str = "nf_tables nft_chain_nat nft_redir nft_ct";
+pub const MODULES: &str = "nf_tables nft_chain_nat nft_redir nft_nat nft_ct";
 
 const FIB: &str = include_str!("fib.nft");
 const ADDRESSES: &str = include_str!("addresses.nft");
@@ -126,11 +126,9 @@ pub fn ruleset(settings: &RulesetSettings, own: Option<&[IpAddr]>) -> String {
     text.push('\n');
     let mut add = |set: &str, elements: Vec<String>| fill(&mut text, set, elements);
     add("proxies", texts(&settings.proxies));
-    add("outbound", vec![format!("tcp : {}", settings.outbound_port)]);
-    add(
-        "resolver",
-        vec![format!("tcp : {}", settings.dns.port), format!("udp : {}", settings.dns.port)],
-    );
+    for (map, port) in [("outbound", settings.outbound_port), ("resolver", settings.dns.port)] {
+        add(map, vec![format!("tcp : {port}"), format!("udp : {port}")]);
+    }
     let users = settings.outbound_ports_of_users.iter();
     add("users", users.map(|(user, port)| format!("{user} : {port}")).collect());
     let ports = settings.inbound.iter();
@@ -290,7 +288,7 @@ mod tests {
             elements(&ruleset(&settings(), None)),
             [
                 "proxies { 5678 }",
-                "outbound { tcp : 15001 }",
+                "outbound { tcp : 15001, udp : 15001 }",
                 "resolver { tcp : 15053, udp : 15053 }",
                 "ports { 8080 : 15006 }",
                 "families { ipv4, ipv6 }",

@@ -68,7 +68,7 @@ http.server.ThreadingHTTPServer(("", int(sys.argv[1])), Who).serve_forever()
 PYTHON
 }
 call() { on lan curl -sS -m 5 "http://$(address "$1"):$2/"; }
-through_sidecar() { call "$1" "$2" | grep -F 'called by 127.0.0.6'; }
+through_sidecar() { call "$1" "$2" | grep -F 'called by 243.255.255.254'; }
 by_name() { on "$1" curl -sS -m 5 "http://$2.svc.mesh.local:$3/" | grep 'called by'; }
 
 # beside_apt MACHINE LOCK COMMAND...: runs the command while another program has a lock of dpkg or apt. That one ends once the command says that it waits.

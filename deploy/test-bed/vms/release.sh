@@ -23,12 +23,12 @@ check "a service gets a sidecar" "web is in the mesh default.*exit 0" on "$zone"
 serve "$other" 9000
 on "$zone" ursactl vm invite db 2>/dev/null | give "$other"
 check "and one on another machine" "db is in the mesh default.*exit 0" install "$other" --port 9000 --protocol http
-check "callers reach it through the sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$other" 9000
+check "callers reach it through the sidecar" "called by 243.255.255.254.*exit 0" comes through_sidecar "$other" 9000
 on "$other" nft flush ruleset
-check "also when somebody has removed all rules" "called by 127.0.0.6.*exit 0" comes through_sidecar "$other" 9000
+check "also when somebody has removed all rules" "called by 243.255.255.254.*exit 0" comes through_sidecar "$other" 9000
 check "and by its name" "called by.*exit 0" comes by_name "$zone" db 9000
 check "a reboot" "is running" reboot "$zone"
 check "brings the zone back" "exit 0" comes online
-check "and the service, behind its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
+check "and the service, behind its sidecar" "called by 243.255.255.254.*exit 0" comes through_sidecar "$zone" 8080
 check "the doctor finds nothing wrong" "ursa-zone-cp.service is ready.*exit 0" comes on "$zone" ursactl vm doctor
 removed

@@ -58,7 +58,7 @@ on "$zone" sh -c 'mount -t tmpfs -o size=8m none /mnt && cp -a /etc/ursa/. /mnt 
 check "a full disk is named before anything is changed" "disk has [0-9]* MiB left.*exit 3" on "$zone" ursactl vm add-workload web --port 8080
 on "$zone" sh -c 'umount /etc/ursa /mnt'
 check "a service gets a sidecar" "web is in the mesh default.*exit 0" on "$zone" ursactl vm add-workload web --port 8080 --protocol http
-check "callers reach it through the sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
+check "callers reach it through the sidecar" "called by 243.255.255.254.*exit 0" comes through_sidecar "$zone" 8080
 check "the same command again changes nothing" "nothing was changed.*exit 0" on "$zone" ursactl vm add-workload web --port 8080 --protocol http
 
 # Debian's nftables.service removes all rules in each of these.
@@ -68,7 +68,7 @@ reloaded() {
     on "$zone" sh -c "systemctl $step nftables" && comes through_sidecar "$zone" 8080 || { echo "after systemctl $step nftables"; return 1; }
   done
 }
-check "whatever becomes of the firewall, they go on doing so" "called by 127.0.0.6.*exit 0" reloaded
+check "whatever becomes of the firewall, they go on doing so" "called by 243.255.255.254.*exit 0" reloaded
 
 check "other settings are not taken by mistake" "other settings: --force.*exit 3" on "$zone" ursactl vm add-workload web --port 8082
 on "$zone" nft -f - <<'NFT'
@@ -85,14 +85,14 @@ check "a firewall that drops redirected connections is named" "dport 16006 ct st
 check "and a closed port of the control plane" "does not let others reach port 5682" on "$zone" ursactl vm doctor
 on "$zone" nft insert rule inet filter input tcp dport 16006 ct status dnat accept
 check "a second service gets a sidecar of its own" "api is in the mesh default.*exit 0" on "$zone" ursactl vm add-workload api --port 8081
-check "and is reached through it" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8081
+check "and is reached through it" "called by 243.255.255.254.*exit 0" comes through_sidecar "$zone" 8081
 on "$zone" nft delete table inet filter
 
 serve "$other" 9000
 on "$zone" ursactl vm invite db --machines 2 2>/dev/null | give "$other"
 check "a service on another machine joins by an invitation, once apt is free" "Waiting until another.*db is in the mesh default.*exit 0" \
   beside_apt "$other" /var/cache/apt/archives/lock install "$other" --port 9000 --protocol http
-check "and is reached through its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$other" 9000
+check "and is reached through its sidecar" "called by 243.255.255.254.*exit 0" comes through_sidecar "$other" 9000
 check "both call each other by name" "called by.*called by.*exit 0" bash -c "$(declare -f on by_name comes); HERE='$HERE' PATIENCE=$PATIENCE; comes by_name '$zone' db 9000 && comes by_name '$other' web 8080"
 check "the doctor finds nothing wrong" "ursa-zone-cp.service is ready.*exit 0" on "$zone" ursactl vm doctor
 check "on the other machine neither" "ursa-sidecar@db.service is ready.*exit 0" on "$other" ursactl vm doctor
@@ -140,7 +140,7 @@ WAIT=$((2 * PATIENCE)) check "a reboot" "is running" reboot "$zone"
 check "stops a service after its sidecar" "^(inactive|failed)" on "$zone" cat /root/sidecar-at-stop
 check "and starts it once names are resolved" "^active" on "$zone" systemctl is-active early
 on "$zone" sh -c 'systemctl disable --now --quiet early; rm /etc/systemd/system/early.service'
-check "it brings the service back, behind its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
+check "it brings the service back, behind its sidecar" "called by 243.255.255.254.*exit 0" comes through_sidecar "$zone" 8080
 check "and the zone" "exit 0" comes online
 on "$zone" systemctl kill -s KILL ursa-zone-cp ursa-zone-ingress ursa-sidecar@web
 check "killed, all of it starts again" "exit 0" comes on "$zone" ursactl vm doctor
@@ -159,7 +159,7 @@ on "$zone" sh -c 'ursactl vm upgrade /root/1.1.0.tar.gz >/dev/null 2>&1 & until 
 check "an upgrade that was interrupted is seen" "an upgrade was interrupted.*ursactl vm rollback.*exit 1" on "$zone" ursactl vm doctor
 check "and undone" "is undone: version 1.0.0 runs.*exit 0" on "$zone" ursactl vm rollback
 check "an upgrade waits for the lock of dpkg" "Waiting until another.*Restarted ursa-sidecar@web.service hot.*Version 1.1.0 runs.*exit 0" beside_apt "$zone" /var/lib/dpkg/lock-frontend on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
-check "leaves the service in the mesh" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
+check "leaves the service in the mesh" "called by 243.255.255.254.*exit 0" comes through_sidecar "$zone" 8080
 check "a version that does not work is rolled back" "1.1.0 runs again.*exit 1" on "$zone" ursactl vm upgrade /root/1.2.0.tar.gz
 check "and the one before is online" "^1.1.0exit 0" bash -c "$(declare -f on version); HERE='$HERE' zone='$zone'; version"
 check "so is the zone" "exit 0" comes online

@@ -36,7 +36,7 @@ use super::{
 };
 
 /// Source IPs for the proxy's connections to its own application. The redirection rules recognise these connections by their source IP.
-/// Source: Kuma.
+/// Ursa's rules also translate the IPv4 one, so that the application does not take a caller for a local one (`ursa.nft`). Source: Kuma.
 const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),
     IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6)),

@@ -29,6 +29,20 @@ os.setuid(int(user))
 print(socket.create_connection((host, int(port)), 5, (source, 0)).makefile().readline())
 ";
 
+/// A Python script that calls a server of its own as a given user, from a given address. It prints the address that the server sees.
+const SEEN_AS: &str = "
+import os, socket, sys
+user, source, host = sys.argv[1:]
+''.encode('idna')  # loaded now, while this user can read it
+os.setgroups([])
+os.setuid(int(user))
+server = socket.create_server((host, 8083), family=socket.AF_INET6 if ':' in host else socket.AF_INET)
+client = socket.create_connection((host, 8083), 5, (source, 0))
+accepted, caller = server.accept()
+accepted.sendall(caller[0].encode())
+print(client.recv(64).decode())
+";
+
 /// The test servers, each with its machine, name, user and ports.
 const SERVERS: [(&str, &str, u32, &str); 4] = [
     ("vm", "sidecar", SIDECAR, "15001 15006 15053 16001 16006"),
@@ -220,6 +234,16 @@ impl NetworkLab {
         let words = [&user.to_string(), source, to.0, &to.1.to_string()];
         let output = command.args(["python3", "-c", CALL_FROM]).args(words).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    /// Returns the address at which an application at `host` sees a caller that binds `source`. Both run on the machine with the sidecar.
+    pub fn seen_as(&self, user: u32, source: &str, host: &str) -> String {
+        let mut command = self.on("vm");
+        let output = command
+            .args(["python3", "-c", SEEN_AS, &user.to_string(), source, host])
+            .output()
+            .unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned()
     }
 
     /// Keeps a connection open.

@@ -276,3 +276,40 @@ fn custom_virtual_ip_ranges_release_the_default_ones() {
     lab.redirect("uninstall --now");
     assert_eq!(lab.vm("ip route"), routes);
 }
+
+#[test]
+fn application_sees_the_sidecar_at_an_address_that_is_not_local() {
+    for flags in [
+        "--inbound-ports 8083",
+        "--capture-all --redirect-ssh --redirect-dns",
+        "--inbound-ports 8083 --virtual-ips 250.1.0.0/16,250.2.0.0/16,250.3.0.0/16",
+    ] {
+        let Some(lab) = NetworkLab::new() else { return };
+        lab.redirect(&format!("install --kuma-dp-user 5678 {flags}"));
+        assert_eq!(lab.seen_as(SIDECAR, "127.0.0.6", "198.18.0.10"), "243.255.255.254", "{flags}");
+        assert_eq!(lab.seen_as(SIDECAR, "::6", "fd18::10"), "::6", "{flags}");
+        assert_eq!(
+            lab.seen_as(APP, "127.0.0.1", "127.0.0.1"),
+            "127.0.0.1",
+            "a local caller stays local"
+        );
+        assert!(!lab.vm("ip address").contains("243.255.255.254"), "no interface has the address");
+    }
+}
+
+#[test]
+fn udp_to_a_virtual_ip_is_refused() {
+    let Some(mut lab) = NetworkLab::new() else { return };
+    // The stand-in for the sidecar also listens for UDP, which Envoy does not.
+    lab.stop_sidecar();
+    for flags in ["--inbound-ports 8080", "--capture-all"] {
+        lab.redirect(&format!("install --kuma-dp-user 5678 {flags}"));
+        check(
+            &lab,
+            &[
+                ("vm", APP, "udp", "241.7.9.4:8125", "ConnectionRefused"),
+                ("vm", APP, "udp", "198.18.0.20:8080", "peer:8080"),
+            ],
+        );
+    }
+}

@@ -69,7 +69,7 @@ pub(super) fn of_permissive(policy: &ParsedPolicy, survey: &MeshCheckCache) -> V
                 "spec.rules lets everybody in: {namespace} is not locked in {}",
                 zone.unwrap_or("any zone")
             );
-            let advice = format!("Run `ursactl lock {namespace}` when its callers have called. {TRUSTS_LOOPBACK}");
+            let advice = format!("Run `ursactl lock {namespace}` when its callers have called");
             let finding = CheckFinding::new(CheckStatus::Warning, message, advice).code(FindingCode::NamespaceUnlocked);
             found.push(finding.about(FindingSubject::of(&policy.resource)));
             return found;
@@ -147,9 +147,7 @@ fn loopback_source(networking: &DataplaneNetworking, inbound: &DataplaneInbound)
     };
     match application {
         _ if own.is_loopback() => None,
-        IpAddr::V4(ip) if ip.is_loopback() => Some("127.0.0.1"),
-        IpAddr::V4(_) => is_redirected.then_some("127.0.0.6"),
-        // For other IPv6 addresses the proxy connects from ::6, which is not a loopback address.
+        IpAddr::V4(ip) => ip.is_loopback().then_some("127.0.0.1"),
         IpAddr::V6(ip) => ip.is_loopback().then_some("::1"),
     }
 }
