@@ -23,6 +23,20 @@ except urllib.error.HTTPError as error: print(error.code, error.read().decode())
 except Exception as error: print(0, error)
 ";
 
+/// A Python script that sends a name to another server's address: as the host of a request, or as the SNI. It prints what it gets.
+const MISDIRECTED: &str = "
+import http.client, socket, ssl, sys
+protocol, name, address, port = sys.argv[1:]
+try:
+    if protocol == 'tls':
+        ssl.create_default_context().wrap_socket(socket.create_connection((address, int(port)), 5), server_hostname=name)
+    else:
+        client = http.client.HTTPConnection(address, int(port), 5)
+        client.request('GET', '/ready', headers={'host': name})
+        print(client.getresponse().status)
+except Exception as error: print(error)
+";
+
 /// A Python script that resolves every name to its argument, and serves HTTP there at the ports 80 and 7000.
 const OUTSIDE: &str = r"
 import http.server, socket, sys, threading
@@ -32,6 +46,7 @@ dns = socket.socket(type=socket.SOCK_DGRAM)
 dns.bind((sys.argv[1], 53))
 while True:
     query, client = dns.recvfrom(512)
+    query = query[:query.index(0, 12) + 5]  # without the EDNS record that follows the question
     is_a = query[-3] == 1
     record = bytes.fromhex('c00c 0001 0001 00000005 0004') + socket.inet_aton(sys.argv[1])
     dns.sendto(query[:2] + bytes([0x81, 0x80, 0, 1, 0, is_a, 0, 0, 0, 0]) + query[12:] + record * is_a, client)
@@ -311,6 +326,16 @@ async fn what_gets_out(web: &Machine, zone: &Machine, data: &Path) {
     let (status, body) = plain("other.test");
     assert!(status == 503 && body.contains("MeshPassthrough"), "{status} {body}");
     assert!(tls("other.test") && !tls(&address), "a name is asked for");
+    // Nothing listens at these ports of the other machine. So an answer comes from the server that has the name.
+    let misdirected = |protocol: &str, name: &str, port: &str| {
+        done(
+            web.command("python3")
+                .args(["-c", MISDIRECTED, protocol, name, "198.18.0.20", port]),
+        )
+    };
+    assert_eq!(misdirected("http", "outside.test", "5680"), "200\n");
+    assert_eq!(misdirected("http", "outside.test:80", "5680"), "503\n", "another port");
+    assert!(misdirected("tls", "other.test", "5682").contains("CERTIFICATE_VERIFY_FAILED"));
     assert_eq!(web.get("http://api.svc.mesh.local/").0, 200);
 
     set(json!({"appendMatch": [{"type": "CIDR", "value": "198.18.0.0/30", "port": 5680}]}));

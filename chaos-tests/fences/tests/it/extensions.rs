@@ -7,11 +7,12 @@ use std::{collections::BTreeSet, fs};
 use super::{root, sources};
 
 /// The extensions that are stable and either robust to untrusted callers or independent of them, and packages of shared messages.
-const HARDENED: &str = "access_loggers.file access_loggers.open_telemetry common.aws common.ratelimit filters.common.fault \
+const HARDENED: &str = "access_loggers.file access_loggers.open_telemetry clusters.dynamic_forward_proxy common.aws \
+    common.dynamic_forward_proxy common.ratelimit filters.common.fault \
     filters.common.set_filter_state filters.http.cors filters.http.ext_authz filters.http.fault filters.http.jwt_authn filters.http.lua \
     filters.http.ratelimit filters.http.rbac filters.http.router filters.http.upstream_codec filters.listener.original_dst \
     filters.listener.proxy_protocol filters.listener.tls_inspector filters.network.http_connection_manager filters.network.local_ratelimit \
-    filters.network.ratelimit filters.network.rbac filters.network.tcp_proxy \
+    filters.network.ratelimit filters.network.rbac filters.network.sni_dynamic_forward_proxy filters.network.tcp_proxy \
     health_check.event_sinks.file matching.input_matchers.ip regex_engines \
     resource_monitors.downstream_connections retry.host.omit_host_metadata retry.host.previous_hosts retry.priority.previous_priorities \
     tracers.datadog tracers.zipkin transport_sockets.proxy_protocol transport_sockets.tls upstreams.http";

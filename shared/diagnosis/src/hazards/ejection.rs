@@ -1,7 +1,7 @@
 //! Finds the `outlierDetection` of a MeshCircuitBreaker that can eject nothing.
 //!
-//! Envoy ejects an instance only if all ejected ones together then stay within `maxEjectionPercent`, which is 10 by default. Ursa keeps that
-//! default, because stored policies would otherwise begin to eject.
+//! Envoy ejects an instance only if all ejected ones together then stay within `maxEjectionPercent`. Without that field, it can always
+//! eject one.
 //! Source: Envoy, `DetectorImpl::ejectHost` in `source/common/upstream/outlier_detection_impl.cc`.
 
 use serde_json::Value;
@@ -18,7 +18,6 @@ use ursa_policy::{ParsedPolicy, ServiceDestination, policy::OutboundPolicyItem};
 use super::{MAX_FINDINGS, effect::active, survey::MeshCheckCache};
 use crate::{CheckFinding, CheckStatus, listed};
 
-const DEFAULT_PERCENT: u64 = 10;
 /// The default of `minimumHosts` in the detectors that compare instances.
 const DEFAULT_MINIMUM_HOSTS: u64 = 5;
 
@@ -89,22 +88,16 @@ fn obstacle(merged: &MergedDetection, policy: &ParsedPolicy, target: &TargetRef,
         let advice = "Give a detector a number in `consecutive`. `localOriginFailures` also needs `splitExternalAndLocalErrors: true`";
         return Some(("has no detector that works".to_owned(), advice.to_owned()));
     };
-    let limit = percent.unwrap_or(DEFAULT_PERCENT);
+    let limit = percent.unwrap_or(100);
     let for_percent = 100_u64.div_ceil(limit);
     let needed = for_percent.max(for_detector);
     let services = instances(policy, target, survey);
     let small = Vec::from_iter(services.iter().filter(|(_, count)| *count < needed));
-    // A policy is often written before its service starts. Its author then still hears of a default that few services can use.
-    if small.is_empty() && (percent.is_some() || !services.is_empty()) {
+    if small.is_empty() {
         return None;
     }
-    let mut what = format!("ejects nothing from a service with fewer than {needed} instances");
-    if !small.is_empty() {
-        what += &format!(
-            ", such as {}",
-            listed(small.iter().map(|(title, count)| format!("{title} with {count}")))
-        );
-    }
+    let examples = listed(small.iter().map(|(title, count)| format!("{title} with {count}")));
+    let what = format!("ejects nothing from a service with fewer than {needed} instances, such as {examples}");
     let advice = match for_percent >= for_detector {
         true => format!("Raise `maxEjectionPercent` from {limit}. One of two instances needs 50, and an only instance 100"),
         false => format!("Lower `minimumHosts` of the detector from {for_detector}"),

@@ -71,7 +71,7 @@ pub(super) fn remedy(incident: &TrafficIncident) -> &'static str {
     } else if incident.is_mostly(|reason| matches!(reason, Reason::Timeout | Reason::Abandoned)) {
         "If the service has a short `streamIdleTimeout` in a MeshTimeout's `rules`, HTTP callers avoid an instance that hangs with adaptive round robin"
     } else {
-        "The `outlierDetection` of a MeshCircuitBreaker can eject it, with `maxEjectionPercent: 50`"
+        "The `outlierDetection` of a MeshCircuitBreaker can eject it"
     }
 }
 

@@ -41,10 +41,10 @@ use ursa_zone_xds::message;
 
 use super::{
     adaptive, balancer,
-    common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
+    common::{address, ads, boolean, duration, ip_and_port, mesh_tls, pipe, uint},
     crossing, defaults, health_check,
     listener::http_filter,
-    on_demand, outside, retry_budget, retry_marks,
+    named_hosts, on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
     ClusterPlan, TextMatch,
@@ -60,6 +60,9 @@ pub(super) const ALPN: &str = "kuma";
 
 /// How long a sidecar keeps its connection to a Pod that it no longer calls. With Envoy's 5 s, each scrape would need a TLS handshake.
 const UNUSED_POD: Duration = Duration::from_secs(120);
+
+/// The smallest `max_ejection_percent` that can eject a host of every cluster with several.
+const ONE_OF_TWO: u32 = 50;
 
 pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
     let (kind, eds, load) = match &cluster.members {
@@ -89,7 +92,7 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
             (DiscoveryType::Static, None, Some(load))
         }
         ClusterDiscovery::OriginalDestination => (DiscoveryType::OriginalDst, None, None),
-        ClusterDiscovery::Nobody => (DiscoveryType::Static, None, None),
+        ClusterDiscovery::Nobody | ClusterDiscovery::NamedHost => (DiscoveryType::Static, None, None),
         ClusterDiscovery::Outside(servers) => {
             let has_names = servers.iter().any(|server| server.address.parse::<IpAddr>().is_err());
             let kind = if has_names {
@@ -100,15 +103,19 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
             (kind, None, Some(outside::load(name, servers, cluster.check.is_some())))
         }
     };
+    let is_named = cluster.members == ClusterDiscovery::NamedHost;
     let (lb_policy, lb_config) = match &cluster.balancer {
-        _ if cluster.members == ClusterDiscovery::OriginalDestination => (LbPolicy::ClusterProvided, None),
+        _ if is_named || kind == DiscoveryType::OriginalDst => (LbPolicy::ClusterProvided, None),
         Some(balancer) => balancer::algorithm(balancer, cluster.slow_start),
         None => balancer::algorithm(&BalancerPlan::RoundRobin, cluster.slow_start),
     };
     let mut message = message!(Message {
         name: name.into(),
         alt_stat_name: cluster.stat_name.clone().unwrap_or_default(),
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
+        cluster_discovery_type: Some(match is_named {
+            true => ClusterDiscoveryType::ClusterType(named_hosts::cluster_type()),
+            false => ClusterDiscoveryType::Type(kind.into()),
+        }),
         eds_cluster_config: eds,
         load_assignment: load,
         // Prefer IPv4: some networks have IPv6 addresses but no IPv6 connectivity.
@@ -128,7 +135,7 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
         connect_timeout: Some(duration(cluster.connect_timeout)),
         per_connection_buffer_limit_bytes: (cluster.members == ClusterDiscovery::Eds).then(|| uint(crossing::QUEUE)),
         circuit_breakers: Some(defaults::circuit_breakers(&cluster.breaker)),
-        outlier_detection: cluster.breaker.outliers.as_ref().map(outliers),
+        outlier_detection: cluster.breaker.outliers.as_ref().map(|plan| outliers(plan, cluster.fails_on_panic)),
         common_lb_config: load_balancing(cluster),
         health_checks: cluster
             .check
@@ -207,7 +214,10 @@ fn load_balancing(cluster: &ClusterPlan) -> Option<CommonLbConfig> {
 
 /// Encodes outlier detection. Each configured detector gets an enforcement of 100 %. The others explicitly get 0 %, because Envoy enables
 /// some detectors by default.
-fn outliers(plan: &OutlierDetectionPlan) -> OutlierMessage {
+fn outliers(plan: &OutlierDetectionPlan, fails_on_panic: bool) -> OutlierMessage {
+    // An ejected last host still gets calls in Envoy's panic mode. Without that mode, only a share keeps it from being ejected.
+    // Source: Envoy, `DetectorImpl::ejectHost` in `source/common/upstream/outlier_detection_impl.cc`.
+    let needs_share = plan.ejects_one_host && (fails_on_panic || plan.healthy_panic_millionths == Some(0));
     let on = |present: bool| Some(uint(if present { 100 } else { 0 }));
     let rate = plan.success_rate.as_ref();
     let all_failed = FailurePercentageDetector {
@@ -220,7 +230,8 @@ fn outliers(plan: &OutlierDetectionPlan) -> OutlierMessage {
         interval: plan.interval.map(duration),
         base_ejection_time: plan.base_ejection_time.map(duration),
         max_ejection_time: plan.max_ejection_time.map(duration),
-        max_ejection_percent: plan.max_ejection_percent.map(uint),
+        max_ejection_percent: plan.max_ejection_percent.or(needs_share.then_some(ONE_OF_TWO)).map(uint),
+        always_eject_one_host: (plan.ejects_one_host && !needs_share).then(|| boolean(true)),
         split_external_local_origin_errors: plan.split_errors,
         consecutive_5xx: plan.consecutive_5xx.map(uint),
         enforcing_consecutive_5xx: on(plan.consecutive_5xx.is_some()),
@@ -306,4 +317,28 @@ fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
         name: "envoy.transport_sockets.tls".into(),
         config_type: Some(ConfigType::TypedConfig(pack_any(context))),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use ursa_model::kind::mesh_circuit_breaker::OutlierDetection;
+
+    use super::*;
+
+    #[test]
+    fn outlier_detection_without_a_limit_ejects_one_host_but_never_fails_the_last() {
+        for (conf, fails_on_panic, expected) in [
+            (json!({}), false, (None, true)),
+            (json!({}), true, (Some(50), false)),
+            (json!({"healthyPanicThreshold": 0}), false, (Some(50), false)),
+            (json!({"maxEjectionPercent": 0}), false, (Some(0), false)),
+            (json!({"maxEjectionPercent": 10}), true, (Some(10), false)),
+        ] {
+            let conf: OutlierDetection = serde_json::from_value(conf).unwrap();
+            let encoded = outliers(&OutlierDetectionPlan::from(&conf), fails_on_panic);
+            let percent = encoded.max_ejection_percent.map(|percent| percent.value);
+            assert_eq!((percent, encoded.always_eject_one_host.is_some()), expected, "{conf:?}");
+        }
+    }
 }

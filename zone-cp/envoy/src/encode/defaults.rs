@@ -19,7 +19,7 @@
 //! | listener: `tcp_backlog_size` is the kernel's maximum | A burst of connections waits. |
 //! | cluster: no `preconnect_policy` | A server counts an unused connection as a failed login. |
 //! | cluster: `close_connections_on_host_health_failure` off | Running calls may still succeed. |
-//! | `max_ejection_percent`, 10 | A stored policy must not begin to eject. Its author gets a warning. |
+//! | `max_ejection_percent`, 10, but at least one host | Requests that fail everywhere must not eject most instances. |
 //!
 //! Policies decide timeouts (`policy/timeout.rs`) and retries (`policy/retry.rs`). A proxy's memory decides its buffers (`capacity.rs`).
 //!

@@ -37,6 +37,7 @@ mod health_check;
 pub(crate) mod lingering;
 mod listener;
 mod metrics;
+pub(crate) mod named_hosts;
 mod names;
 pub(crate) mod on_demand;
 mod outcomes;

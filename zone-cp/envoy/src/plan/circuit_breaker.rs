@@ -36,6 +36,9 @@ pub struct OutlierDetectionPlan {
     pub max_ejection_time: Option<Duration>,
     /// Maximum share of hosts that may be ejected, from 0 to 100.
     pub max_ejection_percent: Option<u32>,
+    /// Whether one host may be ejected although that exceeds Envoy's default share of 10 %.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ejects_one_host: bool,
     /// Envoy's `split_external_local_origin_errors`.
     pub split_errors: bool,
     /// Envoy's `consecutive_5xx`.

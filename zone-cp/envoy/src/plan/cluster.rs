@@ -90,6 +90,8 @@ pub enum ClusterDiscovery {
     Eds,
     /// The original destination of a redirected connection.
     OriginalDestination,
+    /// The host that a connection names in its SNI, or a request in its `Host`. Envoy resolves the name.
+    NamedHost,
     /// The cluster has no hosts, so its connections are closed immediately.
     Nobody,
     /// Servers outside of the mesh. The list is sorted and never empty.

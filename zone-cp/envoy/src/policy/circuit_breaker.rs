@@ -11,6 +11,7 @@ use super::{Effect, Inbound, failover};
 use crate::plan::{
     ClusterPlan,
     circuit_breaker::{CircuitBreakerPlan, OutlierDetectionPlan, SuccessRatePlan},
+    cluster::ClusterDiscovery,
     listener::FilterChain,
 };
 
@@ -23,6 +24,9 @@ impl Effect for CircuitBreakers {
 
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         limit(rules.for_all(), &mut inbound.cluster);
+        if let Some(outliers) = &mut inbound.cluster.breaker.outliers {
+            outliers.ejects_one_host &= !matches!(inbound.cluster.members, ClusterDiscovery::Static(_));
+        }
     }
 
     fn ingress(&self, rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, cluster: &mut ClusterPlan) {
@@ -81,6 +85,7 @@ impl From<&OutlierDetection> for OutlierDetectionPlan {
             base_ejection_time: conf.base_ejection_time.map(|d| d.0),
             max_ejection_time: None,
             max_ejection_percent: conf.max_ejection_percent,
+            ejects_one_host: conf.max_ejection_percent.is_none(),
             split_errors: conf.split_external_and_local_errors.unwrap_or(false),
             consecutive_5xx: consecutive(detectors.total_failures),
             consecutive_gateway_failure: consecutive(detectors.gateway_failures),

@@ -5,6 +5,9 @@
 //! A connection is allowed if any match applies to it. Kuma differs here: it uses Envoy's
 //! `filter_chain_match`, which never falls back to a less specific match.
 //!
+//! Invariant: a match for a name never reaches the address that the application has called, because the application could send that name
+//! to any server ([`named_hosts`]).
+//!
 //! Source: Kuma, `pkg/plugins/policies/meshpassthrough/plugin`. Clusters have Kuma's names.
 
 use std::{
@@ -22,8 +25,9 @@ use ursa_model::{
 };
 use ursa_policy::ProxyPolicies;
 
+use crate::encode::named_hosts;
 use crate::plan::{
-    ClusterPlan, RouteConfig, WeightedTarget,
+    ClusterPlan, FilterExtension, RouteConfig, WeightedTarget,
     cluster::{ClusterDiscovery, HttpVersion, UpstreamHttp},
     listener::{
         CidrPrefix, ConnectionHandler, FilterChain, FilterChainCondition, HttpConnectionManagerPlan, PortFilter, SniffedProtocol, TcpProxy,
@@ -118,19 +122,25 @@ impl<'a> ParsedMatch<'a> {
             PassthroughProtocol::Http2 | PassthroughProtocol::Grpc => Some(HttpVersion::Http2),
             PassthroughProtocol::Tcp | PassthroughProtocol::Tls | PassthroughProtocol::Mysql => None,
         };
+        let members = match self.host() {
+            Some(_) => ClusterDiscovery::NamedHost,
+            None => ClusterDiscovery::OriginalDestination,
+        };
         ClusterPlan {
             http: version.map(UpstreamHttp::plain),
-            ..ClusterPlan::new(ClusterDiscovery::OriginalDestination, CONNECT_TIMEOUT)
+            ..ClusterPlan::new(members, CONNECT_TIMEOUT)
         }
     }
 
     /// Builds the route for requests to this match's host, or to all hosts.
     fn route(&self) -> RoutePlan {
+        // Envoy calls the port that the host includes, so that port must be allowed too.
+        let port = self.port.map_or_else(|| "[0-9]+".to_owned(), |port| port.to_string());
         let host = self.host().map(|host| HeaderMatch {
             kind: HeaderMatchType::RegularExpression,
             name: ":authority".into(),
-            // The host may include a port, and host names are case-insensitive.
-            value: format!("(?i){}(:[0-9]+)?", host.replace('.', r"\.").replace('*', ".+")),
+            // Host names are case-insensitive.
+            value: format!("(?i){}(:{port})?", host.replace('.', r"\.").replace('*', "[^:]+")),
         });
         let forward = ForwardAction {
             targets: vec![WeightedTarget::only(self.name.clone())],
@@ -181,13 +191,19 @@ pub(crate) fn matched(matches: &[PassthroughMatch], ipv6: bool) -> Ways {
     let (requests, connections): (Vec<_>, Vec<_>) = ways.iter().partition(|way| way.of.protocol.is_http());
     for way in connections {
         let speaks = (way.of.protocol == PassthroughProtocol::Tls).then(|| SniffedProtocol::Tls(way.host().map(str::to_owned)));
-        out.add(&way.name, way.traffic(speaks), ConnectionHandler::Tcp(TcpProxy::to(&way.name)));
+        let filters = way.host().map(|_| vec![named_hosts::keep_port(), named_hosts::resolve_sni()]);
+        out.add(
+            &way.name,
+            way.traffic(speaks),
+            filters.unwrap_or_default(),
+            ConnectionHandler::Tcp(TcpProxy::to(&way.name)),
+        );
         out.clusters.insert(way.name.clone(), way.cluster());
     }
     let (to_networks, to_hosts): (Vec<&ParsedMatch<'_>>, Vec<&ParsedMatch<'_>>) =
         requests.into_iter().partition(|way| way.network.is_some());
     for way in to_networks {
-        out.add(&way.name, way.traffic(Some(SniffedProtocol::Http)), http(&way.name));
+        out.add(&way.name, way.traffic(Some(SniffedProtocol::Http)), Vec::new(), http(&way.name));
         out.requests(&way.name, &[way]);
     }
     // Build one filter chain for each port, in which routes tell the hosts apart. Matches without a port get a last chain that accepts any
@@ -208,20 +224,21 @@ pub(crate) fn matched(matches: &[PassthroughMatch], ipv6: bool) -> Ways {
             port,
             speaks: Some(SniffedProtocol::Http),
         };
-        out.add(&name, traffic, http(&name));
+        out.add(&name, traffic, vec![named_hosts::keep_port()], http(&name));
         out.requests(&name, &about);
     }
     out
 }
 
 impl Ways {
-    fn add(&mut self, name: &str, traffic: FilterChainCondition, handler: ConnectionHandler) {
+    fn add(&mut self, name: &str, traffic: FilterChainCondition, filters: Vec<FilterExtension>, handler: ConnectionHandler) {
         if self.chains.iter().any(|chain| chain.name.as_deref() == Some(name)) {
             return;
         }
         self.chains.push(FilterChain {
             name: Some(name.into()),
             takes: Some(traffic),
+            filters,
             ..FilterChain::new(handler)
         });
     }

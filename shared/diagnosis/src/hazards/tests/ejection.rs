@@ -32,24 +32,28 @@ fn after_five_errors(percent: Option<u32>) -> Value {
 
 #[test]
 fn ejection_limit_below_one_instance_is_reported_by_the_write_and_by_check() {
-    for (instances, percent, needed) in [(3, None, 10), (9, None, 10), (3, Some(33), 4), (1, Some(50), 2)] {
+    for (instances, percent, needed) in [(9, 10, 10), (3, 33, 4), (1, 50, 2)] {
         let mut mesh = mesh_with_web(instances);
         let parts: [&str; 2] = [
             &format!("fewer than {needed} instances, such as web in east with {instances}"),
-            &format!("`maxEjectionPercent` from {}", percent.unwrap_or(10)),
+            &format!("`maxEjectionPercent` from {percent}"),
         ];
-        one(&write_breaker(&mut mesh, "a", after_five_errors(percent)), &parts);
+        one(&write_breaker(&mut mesh, "a", after_five_errors(Some(percent))), &parts);
         one(&checked(&mesh, "no-effect"), &parts);
     }
-    one(
-        &write_breaker(&mut mesh_with_web(0), "a", after_five_errors(None)),
-        &["fewer than 10 instances. Raise"],
-    );
 }
 
 #[test]
 fn ejection_that_works_or_is_off_on_purpose_is_not_reported() {
-    for (instances, percent) in [(10, None), (2, Some(50)), (1, Some(100)), (0, Some(50)), (3, Some(0))] {
+    for (instances, percent) in [
+        (0, None),
+        (1, None),
+        (3, None),
+        (2, Some(50)),
+        (1, Some(100)),
+        (0, Some(50)),
+        (3, Some(0)),
+    ] {
         none(&write_breaker(&mut mesh_with_web(instances), "a", after_five_errors(percent)));
     }
     let mut off = after_five_errors(None);

@@ -26,6 +26,7 @@ fn detectors_without_a_threshold_are_disabled() {
     let want = OutlierDetectionPlan {
         interval: Some(Duration::from_secs(5)),
         consecutive_gateway_failure: Some(2),
+        ejects_one_host: true,
         ..OutlierDetectionPlan::default()
     };
     assert_eq!(got.outliers, Some(want));
@@ -46,6 +47,7 @@ fn every_outlier_detection_field_is_translated() {
         base_ejection_time: Some(Duration::from_secs(30)),
         max_ejection_time: None,
         max_ejection_percent: Some(20),
+        ejects_one_host: false,
         split_errors: true,
         consecutive_5xx: Some(1),
         consecutive_gateway_failure: None,

@@ -74,7 +74,7 @@ fn port_chain_includes_hosts_allowed_on_all_ports() {
     );
     let pair = |name: &str, host: &str| (name.to_owned(), host.to_owned());
     let a = pair("meshpassthrough_http_a.example_*", r"(?i)a\.example(:[0-9]+)?");
-    let b = pair("meshpassthrough_http2_*.b.example_8080", r"(?i).+\.b\.example(:[0-9]+)?");
+    let b = pair("meshpassthrough_http2_*.b.example_8080", r"(?i)[^:]+\.b\.example(:8080)?");
     let none = pair("no_match", "");
     assert_eq!(hosts(&ways, "meshpassthrough_http_8080"), [a.clone(), b, none.clone()]);
     assert_eq!(hosts(&ways, "meshpassthrough_http_*"), [a, none]);
@@ -100,4 +100,19 @@ fn duplicate_matches_of_two_policies_give_one_chain() {
     let ways = ways(json!([one, plain, one, plain]), false);
     assert_eq!(chains(&ways), ["meshpassthrough_tcp_192.0.2.1_*", "meshpassthrough_http_80"]);
     assert_eq!(ways.routes["meshpassthrough_http_80"].routes.len(), 2);
+}
+
+#[test]
+fn only_matches_without_a_name_call_the_original_address() {
+    for protocol in ["tls", "http", "http2", "grpc"] {
+        for (kind, value, members) in [
+            ("Domain", "a.example", ClusterDiscovery::NamedHost),
+            ("Domain", "*.example", ClusterDiscovery::NamedHost),
+            ("Domain", "*", ClusterDiscovery::OriginalDestination),
+            ("IP", "192.0.2.1", ClusterDiscovery::OriginalDestination),
+        ] {
+            let ways = ways(json!([{"type": kind, "value": value, "port": 80, "protocol": protocol}]), false);
+            assert_eq!(Vec::from_iter(ways.clusters.values().map(|cluster| &cluster.members)), [&members]);
+        }
+    }
 }
