@@ -26,6 +26,7 @@ mod index;
 mod lists;
 mod permission;
 mod ports;
+mod prefixes;
 mod targets;
 
 /// Converts the permissions of a mesh. `out` must already have the mesh's MeshExternalServices.
@@ -36,6 +37,9 @@ pub(crate) fn convert(mesh: &KumaMeshInput, gateways: &NewIds, out: &mut Convers
     let mut lists = lists::compute(&before, &mut own);
     egress::add_lists(&before, &externals, &mut lists, &mut own);
     gateways::add_ids(&mut lists, gateways, &mut own);
+    let of_callers = before.callers.all.iter().map(|caller| mesh.id(&caller.service));
+    let known = of_callers.chain(gateways.values().flatten().cloned()).collect();
+    prefixes::spell_out(&mut lists, &known, &mut own);
     let permissions = resources(mesh, lists);
     findings::explain_lists(&before, &mut own);
     match after::evaluate(&before, &externals, &permissions) {

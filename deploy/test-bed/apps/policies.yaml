@@ -11,7 +11,7 @@
 - {type: MeshFaultInjection, name: test, spec: {targetRef: {kind: Dataplane}, rules: [{default: {http: [{delay: {value: 10ms, percentage: 50}}]}}]}}
 - {type: MeshRateLimit, name: test, spec: {targetRef: {kind: Dataplane}, rules: [{default: {local: {http: {requestRate: {num: 1000, interval: 1s}}, tcp: {connectionRate: {num: 1000, interval: 1s}}}}}]}}
 - {type: MeshGlobalRateLimit, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: web}}, rules: [{default: {http: {requestRate: {num: 100000, interval: 1m}}}}]}}
-- {type: MeshJWT, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: web}}, rules: [{default: {providers: [{name: test, issuer: test, jwks: {inline: '{"keys": [{"kty": "EC", "crv": "P-256", "x": "yxudpolziPAZBuZXz4nP_g-UTa29L6OTa4NqAlu6ITE", "y": "sJy1sAX4SWO9Y3uEA1GmlEb_J-KAe6H_HJZ_wtFyCYA"}]}'}}], requirements: [{matches: [{path: {type: PathPrefix, value: /}}], token: Optional}]}}]}}
+- {type: MeshJWT, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: web}}, rules: [{default: {providers: [{name: test, issuer: test, audiences: ['*'], jwks: {inline: '{"keys": [{"kty": "EC", "crv": "P-256", "x": "yxudpolziPAZBuZXz4nP_g-UTa29L6OTa4NqAlu6ITE", "y": "sJy1sAX4SWO9Y3uEA1GmlEb_J-KAe6H_HJZ_wtFyCYA"}]}'}}], requirements: [{matches: [{path: {type: PathPrefix, value: /}}], token: Optional}]}}]}}
 - {type: MeshAccessLog, name: test, spec: {to: [{targetRef: {kind: Mesh}, default: {backends: [{type: File, file: {path: /dev/null}}]}}]}}
 - {type: MeshAccessLog, name: test, spec: {rules: [{default: {backends: [{type: File, file: {path: /dev/null}}]}}]}}
 - {type: MeshTrace, name: test, spec: {default: {backends: [{type: Zipkin, zipkin: {url: "http://127.0.0.1:9411/api/v2/spans"}}]}}}

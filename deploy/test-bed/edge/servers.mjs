@@ -88,7 +88,7 @@ async function configure() {
     spec: { targetRef: proxies, listeners: [listener('shop'), listener('portal')], backends: [server('app', 8080), server('auth', 4180)] },
   });
   const login = { clientId: 'shop', clientSecret: secret('client'), caCert: secret('provider-ca') };
-  const provider = { name: 'people', issuer: ISSUER, jwks: { uri: `${ISSUER}/jwks` }, claimsToHeaders: [{ claim: 'sub', header: 'x-user' }], login };
+  const provider = { name: 'people', issuer: ISSUER, audiences: ['*'], jwks: { uri: `${ISSUER}/jwks` }, claimsToHeaders: [{ claim: 'sub', header: 'x-user' }], login };
   await put('MeshJWT', 'people', { spec: { targetRef: { ...proxies, sectionName: 'shop' }, rules: [{ default: { providers: [provider] } }] } });
   const backend = (sectionName) => ({ kind: 'GatewayBackend', sectionName });
   const rule = (value, to, filters) => ({ matches: [{ path: { type: 'PathPrefix', value } }], default: { backendRefs: [backend(to)], filters } });

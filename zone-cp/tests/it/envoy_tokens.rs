@@ -138,7 +138,7 @@ async fn preflight_needs_a_token_unless_a_requirement_exempts_it() {
     let issuer = Issuer::new();
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
-    let provider = json!({"name": "customers", "issuer": ISSUER, "jwks": {"inline": issuer.set}});
+    let provider = json!({"name": "customers", "issuer": ISSUER, "audiences": ["*"], "jwks": {"inline": issuer.set}});
     let policy = |conf: Value| {
         let target = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "backend"}, "sectionName": "http"});
         json!({"targetRef": target, "rules": [{"default": conf}]})

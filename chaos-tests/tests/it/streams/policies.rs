@@ -70,7 +70,7 @@ pub fn one_of_each_kind(folder: &Path) -> Vec<(Value, Vec<u16>)> {
     let timeouts =
         json!({"connectionTimeout": "9s", "idleTimeout": "2h", "http": {"requestHeadersTimeout": "50s", "streamIdleTimeout": "2h"}});
     let rate = json!({"num": 10_000, "interval": "1s"});
-    let provider = json!({"name": "a", "issuer": "https://a.example", "jwks": {"uri": "https://127.0.0.1:1/keys"}});
+    let provider = json!({"name": "a", "issuer": "https://a.example", "audiences": ["shop"], "jwks": {"uri": "https://127.0.0.1:1/keys"}});
     let optional = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "token": "Optional"}]);
     let zipkin = json!({"type": "Zipkin", "zipkin": {"url": "http://127.0.0.1:9411/api/v2/spans"}});
     let patch = |modification: Value| json!({"targetRef": of_backend, "default": {"appendModifications": [modification]}});

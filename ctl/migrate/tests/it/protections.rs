@@ -37,9 +37,11 @@ fn new_id_of_a_gateway_has_only_the_rights_of_the_old_one() {
     MigrationOutcome::of(&[MESH, GATEWAY, &prefix("deny", "door_")])
         .whole()
         .has(place, "/spec/rules/0/default/deny/1/spiffeID/value", id);
-    MigrationOutcome::of(&[MESH, GATEWAY, &prefix("allow", "door")])
-        .whole()
-        .has(place, "/spec/rules/0/default/allow/1", "null");
+    MigrationOutcome::of(&[MESH, GATEWAY, &prefix("allow", "door")]).whole().has(
+        place,
+        "/spec/rules/0/default/allow/1/spiffeID",
+        &format!("{{type: Exact, value: '{id}'}}"),
+    );
     MigrationOutcome::of(&[MESH, GATEWAY, &prefix("allow", "door-")]).reports(ConversionStatus::Unsafe, id);
 
     let namesake = machine("other", "door-ursa_edge_svc_80");

@@ -1239,8 +1239,7 @@ spec:
                             responseHeaders:
                               description: >-
                                 The headers that are copied from the authorization service's response into the
-                                request. Any values that the caller sent for these headers are removed. With the
-                                protocol HTTP, `*` copies all headers.
+                                request. Any values that the caller sent for these headers are removed.
                               items:
                                 type: string
                               type: array
@@ -1633,8 +1632,7 @@ spec:
                                         responseHeaders:
                                           description: >-
                                             The headers that are copied from the authorization service's response into the
-                                            request. Any values that the caller sent for these headers are removed. With the
-                                            protocol HTTP, `*` copies all headers.
+                                            request. Any values that the caller sent for these headers are removed.
                                           items:
                                             type: string
                                           type: array
@@ -7340,7 +7338,7 @@ spec:
                               tokens.
                             properties:
                               audiences:
-                                description: A token's `aud` must be one of these. Absent allows any audience.
+                                description: A token's `aud` must be one of these. Required. `['*']` allows any.
                                 items:
                                   type: string
                                 type: array

@@ -12,10 +12,12 @@ use ursa_policy::{ParsedPolicy, policy::GUARD_KINDS, select::is_shadow};
 use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
 
 mod access;
+mod audiences;
 mod authorization;
 mod closing;
 mod effect;
 mod ejection;
+mod gateway_clients;
 mod identities;
 mod ingress;
 mod passthrough;
@@ -29,6 +31,7 @@ mod tests;
 
 pub(crate) use authorization::{Authorization, Outcome, failing_open};
 pub use closing::{ClosingPort, READ_KINDS, closing_ports};
+pub use gateway_clients::idle_allowance;
 pub use identities::of_changes;
 pub(crate) use plain_text::FOR_OUTSIDE;
 pub use plain_text::{LOCKED, UNLOCKED};
@@ -58,13 +61,17 @@ fn harm_of(resource: &Resource, survey: &MeshCheckCache) -> Vec<CheckFinding> {
     }
     let policy = || ParsedPolicy::parse(Arc::new(resource.clone())).ok();
     let found = match resource.kind() {
-        Kind::MeshJWT => policy().map(|policy| Vec::from_iter(ports::without_token_check(&policy, survey))),
+        Kind::MeshJWT => policy().map(|policy| {
+            let unchecked = ports::without_token_check(&policy, survey);
+            audiences::missing(resource).into_iter().chain(unchecked).collect()
+        }),
         Kind::MeshTrafficPermission => {
             let mut found = authorization::findings(resource, survey);
             if let Some(policy) = policy() {
                 found.extend(ports::without_denial(&policy, survey));
                 found.extend(ingress::without_denial(&policy, survey));
             }
+            found.extend(idle_allowance(resource, survey));
             Some(found)
         }
         Kind::MeshHTTPRoute => Some(

@@ -82,7 +82,7 @@ fn of_workload(workload: &str, conf: Value) -> Value {
 }
 
 fn tokens() -> Value {
-    json!({"providers": [{"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}}]})
+    json!({"providers": [{"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}}]})
 }
 
 fn asks(more: &[(&str, &str)]) -> Value {
@@ -473,8 +473,8 @@ fn permissive_port_in_a_hidden_zone_fails_the_check() {
 fn external_callers_that_appear_local_are_reported() {
     let redirected = json!({"redirectPortInbound": 15006});
     for (address, inbound, proxying, source) in [
-        ("192.0.2.1", json!({"port": 6379}), &redirected, Some("127.0.0.6")),
-        ("cache.example", json!({"port": 6379}), &redirected, Some("127.0.0.6")),
+        ("192.0.2.1", json!({"port": 6379}), &redirected, None),
+        ("cache.example", json!({"port": 6379}), &redirected, None),
         (
             "192.0.2.1",
             json!({"port": 6379, "serviceAddress": "127.0.0.1"}),

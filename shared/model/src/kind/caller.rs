@@ -89,6 +89,11 @@ impl SpiffeIdMatch {
         self.value.strip_prefix(ANY_DOMAIN)
     }
 
+    /// Whether this is a prefix that ends within a segment of the path, and so also matches the longer names of other workloads.
+    pub fn ends_within_segment(&self) -> bool {
+        self.kind == SpiffeIdMatchType::Prefix && spiffe_path(&self.value).is_some_and(|path| !path.is_empty() && !path.ends_with('/'))
+    }
+
     fn check(&self) -> Result<(), &'static str> {
         let without_slash = self.value.strip_suffix('/').filter(|_| self.kind == SpiffeIdMatchType::Prefix);
         check_spiffe_id(without_slash.unwrap_or(&self.value))

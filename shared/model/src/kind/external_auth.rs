@@ -43,7 +43,7 @@ pub struct ExternalAuth {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request_headers: Vec<String>,
     /// The headers that are copied from the authorization service's response into the request. Any values that the caller sent for these
-    /// headers are removed. With the protocol HTTP, `*` copies all headers.
+    /// headers are removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub response_headers: Vec<String>,
     /// If set, the request body is sent to the authorization service too. A request whose body exceeds this size gets 413.
@@ -95,6 +95,10 @@ impl ExternalAuth {
             for (i, name) in names.iter().enumerate().filter(|(_, name)| *name != ALL_HEADERS) {
                 found.header(format!("{at}.{field}[{i}]"), name);
             }
+        }
+        if let Some(i) = self.response_headers.iter().position(|name| name == ALL_HEADERS) {
+            let reason = "would let a caller forge each header that the service does not set: list the headers by name";
+            found.refused.add(format!("{at}.responseHeaders[{i}]"), reason);
         }
     }
 

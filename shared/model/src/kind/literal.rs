@@ -104,7 +104,9 @@ mod tests {
     }
 
     fn jwt(provider_field: &str, value: Value) -> Value {
-        rules(json!({"providers": [{"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}, provider_field: value}]}))
+        rules(
+            json!({"providers": [{"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}, provider_field: value}]}),
+        )
     }
 
     fn route(request: &Value, auth: Option<Value>) -> Value {
@@ -169,7 +171,7 @@ mod tests {
             ),
             (
                 Kind::MeshHTTPRoute,
-                route(&request, Some(auth("responseHeaders", "*"))),
+                route(&request, Some(auth("requestHeaders", "*"))),
                 "to[0].rules[0].matches[0].headers[0].name",
             ),
             (
@@ -189,6 +191,25 @@ mod tests {
             ),
         ] {
             assert_refused_if_new(case, "has no wildcards");
+        }
+    }
+
+    #[test]
+    fn copying_all_response_headers_is_refused_if_new() {
+        let all = auth("responseHeaders", "*");
+        for case in [
+            (
+                Kind::MeshTrafficPermission,
+                rules(json!({"externalAuth": all})),
+                "rules[0].default.externalAuth.responseHeaders[0]",
+            ),
+            (
+                Kind::MeshHTTPRoute,
+                route(&json!({"method": "GET"}), Some(all.clone())),
+                "to[0].rules[0].default.filters[0].externalAuth.responseHeaders[0]",
+            ),
+        ] {
+            assert_refused_if_new(case, "forge");
         }
     }
 
@@ -253,7 +274,7 @@ mod tests {
             ),
             (
                 Kind::MeshTrafficPermission,
-                rules(json!({"externalAuth": auth("responseHeaders", "*")})),
+                rules(json!({"externalAuth": auth("requestHeaders", "*")})),
             ),
         ]) {
             let written = kind.written(&spec).unwrap();

@@ -22,6 +22,8 @@ pub const MAX_ITEMS: usize = 32;
 const MAX_VALUES: usize = 1024;
 /// Path of the discovery document, relative to the issuer. Source: OpenID Connect Discovery 1.0, section 4.
 pub const DISCOVERY: &str = "/.well-known/openid-configuration";
+/// The only item of `audiences` that accepts tokens for any service.
+const ANY_AUDIENCE: &str = "*";
 /// Maximum size of an inline JSON Web Key Set, in bytes.
 const MAX_KEYS: usize = 64 * 1024;
 
@@ -56,7 +58,7 @@ pub struct JwtProviderConf {
     pub name: String,
     /// The value of the tokens' `iss` claim.
     pub issuer: String,
-    /// A token's `aud` must be one of these. Absent allows any audience.
+    /// A token's `aud` must be one of these. Required. `['*']` allows any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
     /// The keys that tokens are signed with.
@@ -288,6 +290,12 @@ impl JwtConf {
 }
 
 impl JwtProviderConf {
+    /// Returns the audiences of which a token must have one. It is empty if any audience passes: by `['*']`, or in a stored policy without
+    /// the field.
+    pub fn required_audiences(&self) -> &[String] {
+        if self.audiences == [ANY_AUDIENCE] { &[] } else { &self.audiences }
+    }
+
     /// The URL of the discovery document, if `login` needs it.
     pub fn discovery(&self) -> Option<String> {
         let login = self.login.as_ref().filter(|login| login.endpoints.is_none());
@@ -380,6 +388,14 @@ pub fn has_key(set: &str) -> bool {
 }
 
 impl MeshJwt {
+    /// Returns the providers, each with the path of its `audiences` in the spec.
+    pub fn audience_fields(&self) -> impl Iterator<Item = (String, &JwtProviderConf)> {
+        self.rules.iter().enumerate().flat_map(|(i, rule)| {
+            let providers = rule.default.providers.iter().flatten().enumerate();
+            providers.map(move |(j, provider)| (format!("rules[{i}].default.providers[{j}].audiences"), provider))
+        })
+    }
+
     /// Finds the paths and header names that are written as patterns.
     fn patterns(&self) -> Patterns {
         let mut found = Patterns::default();
@@ -422,6 +438,15 @@ impl ResourceSpec for MeshJwt {
 
     fn validate_new(&self, out: &mut FieldViolations) {
         out.0.extend(self.patterns().refused.0);
+        for (field, provider) in self.audience_fields() {
+            if provider.audiences.is_empty() {
+                let reason =
+                    "is empty, which accepts the issuer's tokens for every other service: list this service's `aud`, or write ['*']";
+                out.add(field, reason);
+            } else if provider.required_audiences().iter().any(|audience| audience == ANY_AUDIENCE) {
+                out.add(field, "must have either '*' or names");
+            }
+        }
     }
 
     fn warn(&self, out: &mut Vec<String>) {
@@ -455,8 +480,29 @@ mod tests {
     use crate::Kind;
 
     #[test]
+    fn provider_needs_audiences_if_new() {
+        for (audiences, is_refused, required) in [
+            (None, true, vec![]),
+            (Some(vec![]), true, vec![]),
+            (Some(vec!["shop", "*"]), true, vec!["shop", "*"]),
+            (Some(vec!["shop"]), false, vec!["shop"]),
+            (Some(vec!["*"]), false, vec![]),
+        ] {
+            let mut provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
+            if let Some(audiences) = audiences {
+                provider["audiences"] = json!(audiences);
+            }
+            let spec = json!({"rules": [{"default": {"providers": [provider]}}]});
+            let refused = Kind::MeshJWT.written(&spec).unwrap().harmful.to_string();
+            assert_eq!(refused.contains("providers[0].audiences"), is_refused, "{spec}");
+            let stored: super::MeshJwt = serde_json::from_value((Kind::MeshJWT.descriptor().canonical)(spec).unwrap()).unwrap();
+            assert_eq!(stored.audience_fields().next().unwrap().1.required_audiences(), required);
+        }
+    }
+
+    #[test]
     fn insecure_jwt_provider_settings_are_rejected() {
-        let provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
+        let provider = json!({"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}});
         let found = |change: &dyn Fn(&mut serde_json::Value)| {
             let mut conf = json!({"providers": [provider.clone()], "requirements": [
                 {"matches": [{"path": {"type": "PathPrefix", "value": "/public"}}], "token": "Ignored"},

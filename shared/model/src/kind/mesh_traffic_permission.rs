@@ -133,13 +133,31 @@ impl ResourceSpec for MeshTrafficPermission {
 
     fn validate_new(&self, out: &mut FieldViolations) {
         out.0.extend(self.patterns().refused.0);
+        for (i, PermissionRule { default: conf }) in self.rules.iter().enumerate() {
+            for (field, list) in conf.lists().into_iter().filter(|(field, _)| *field != "deny") {
+                let ids = list
+                    .iter()
+                    .enumerate()
+                    .filter_map(|(j, entry)| Some((j, entry.spiffe_id.as_ref()?)));
+                for (j, SpiffeIdMatch { value, .. }) in ids.filter(|(_, id)| id.ends_within_segment()) {
+                    out.add(
+                        format!("rules[{i}].default.{field}[{j}].spiffeID.value"),
+                        format!("is a prefix that also allows \"{value}-other\": write \"{value}/\" to match a path, or use type Exact"),
+                    );
+                }
+            }
+        }
     }
 
     fn warn(&self, out: &mut Vec<String>) {
         out.extend(self.patterns().warnings);
         for (i, PermissionRule { default: conf }) in self.rules.iter().enumerate() {
             for (field, list) in conf.lists() {
-                let callers: Vec<CallerMatch> = list.iter().map(PermissionMatch::caller).collect();
+                let mut callers: Vec<CallerMatch> = list.iter().map(PermissionMatch::caller).collect();
+                // `validate_new` reports these.
+                for caller in callers.iter_mut().filter(|_| field != "deny") {
+                    caller.spiffe_id.take_if(|id| id.ends_within_segment());
+                }
                 warn_of_callers(&format!("rules[{i}].default.{field}"), &callers, out);
             }
         }
@@ -194,15 +212,35 @@ mod tests {
     }
 
     #[test]
-    fn spiffe_prefix_that_ends_mid_segment_gets_a_warning() {
+    fn allowed_prefix_that_ends_mid_segment_is_refused_if_new() {
+        for (list, kind, value, is_refused) in [
+            ("allow", "Prefix", "spiffe://td/workload/shop", true),
+            ("allow", "Prefix", "spiffe://td/workload/shop-", true),
+            ("allowWithShadowDeny", "Prefix", "spiffe://td/ns", true),
+            ("allow", "Prefix", "spiffe://td/ns/shop/", false),
+            ("allow", "Prefix", "spiffe://td/", false),
+            ("allow", "Prefix", "spiffe://default.", false),
+            ("allow", "Exact", "spiffe://td/workload/shop", false),
+            ("deny", "Prefix", "spiffe://td/workload/shop", false),
+        ] {
+            let spec = json!({"rules": [{"default": {list: [{"spiffeID": {"type": kind, "value": value}}]}}]});
+            let written = Kind::MeshTrafficPermission.written(&spec).unwrap();
+            assert_eq!(!written.harmful.is_empty(), is_refused, "{spec}");
+            assert_eq!((Kind::MeshTrafficPermission.descriptor().canonical)(spec), Ok(written.spec));
+        }
+    }
+
+    #[test]
+    fn denied_prefix_that_ends_mid_segment_gets_a_warning() {
         let warnings = |kind: &str, value: &str| {
-            let written = Kind::MeshTrafficPermission.written(&allow(json!({"spiffeID": {"type": kind, "value": value}})));
+            let deny = json!([{"spiffeID": {"type": kind, "value": value}}]);
+            let written = Kind::MeshTrafficPermission.written(&json!({"rules": [{"default": {"deny": deny}}]}));
             written.unwrap().warnings
         };
         assert_eq!(
             warnings("Prefix", "spiffe://td/ns/shop"),
             [
-                "rules[0].default.allow[0].spiffeID.value is a prefix that also matches \"spiffe://td/ns/shop-other\": \
+                "rules[0].default.deny[0].spiffeID.value is a prefix that also matches \"spiffe://td/ns/shop-other\": \
               write \"spiffe://td/ns/shop/\" to match a path, or use type Exact"
             ]
         );

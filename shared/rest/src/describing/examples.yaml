@@ -177,7 +177,7 @@ spec:
         providers:
           - name: customers
             issuer: https://login.example.com          # the token's claim `iss` must have this value
-            audiences: [shop]                          # the claim `aud` must have one of these values; if you omit the list, any audience is accepted
+            audiences: [shop]                          # the claim `aud` must have one of these values; ['*'] accepts tokens for any service
             jwks: {uri: https://login.example.com/.well-known/jwks.json}
             claimsToHeaders: [{claim: sub, header: x-user}]
         # The first entry that matches a request decides. A request that matches no entry needs a token.

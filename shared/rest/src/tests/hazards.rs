@@ -38,7 +38,7 @@ async fn guard_on_a_tcp_port_warns_at_global_and_zone() {
         owner: None,
     }]);
     zone.store(Kind::Dataplane, "default", "db-1", &labels, spec);
-    let provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
+    let provider = json!({"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}});
     let (path, spec) = (
         "/meshes/default/meshjwts/a",
         json!({"rules": [{"default": {"providers": [provider]}}]}),

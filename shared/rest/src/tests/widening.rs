@@ -162,6 +162,7 @@ async fn jwt_with_an_empty_condition_is_refused_unless_that_is_stricter() {
         (json!({}), json!({"matches": []}), None),
     ] {
         (provider["name"], provider["issuer"]) = ("a".into(), "https://id".into());
+        provider.as_object_mut().unwrap().entry("audiences").or_insert(json!(["shop"]));
         provider["jwks"] = json!({"uri": "https://id/keys"});
         let spec = json!({"rules": [{"default": {"providers": [provider], "requirements": [requirement]}}]});
         let (is_accepted, text) = server.try_out(&resource("MeshJWT", &spec)).await;
@@ -255,4 +256,36 @@ async fn label_limit_counts_the_computed_labels_as_zone_sync_does() {
     let labels = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "a")));
     server.store(Kind::MeshTrafficPermission, "default", "p", &labels, with(0)["spec"].clone());
     assert!(server.put(path, with(254)).await.is(200).text().contains("zone sync refuses"));
+}
+
+#[tokio::test]
+async fn allow_entries_for_a_gateway_are_refused_if_new() {
+    let server = Server::global().await;
+    let target = |workload: &str| json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}});
+    let permission = |workload: &str, list: &str, path: &str| {
+        let conf = json!({list: [{"path": {"type": "Prefix", "value": path}}]});
+        resource(
+            "MeshTrafficPermission",
+            &json!({"targetRef": target(workload), "rules": [{"default": conf}]}),
+        )
+    };
+    let stored = permission("edge", "allow", "/public");
+    let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
+    let gateway = resource("MeshGateway", &json!({"targetRef": target("edge"), "listeners": listeners}));
+    for document in [&stored, &gateway] {
+        server.post("/changesets", json!({"put": [document]})).await.is(200);
+    }
+    for (document, is_accepted, is_named) in [
+        (permission("edge", "allow", "/other"), false, true),
+        (stored, true, true),
+        (permission("edge", "deny", "/other"), true, false),
+        (permission("shop", "allow", "/other"), true, false),
+    ] {
+        let (got, text) = server.try_out(&document).await;
+        assert_eq!(
+            (got, text.contains("do not restrict")),
+            (is_accepted, is_named),
+            "{document}: {text}"
+        );
+    }
 }

@@ -297,7 +297,7 @@ fn of_all_kinds() -> Vec<(Kind, Value)> {
         ),
         (
             Kind::MeshJWT,
-            json!({"rules": [{"default": {"providers": [{"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}}]}}]}),
+            json!({"rules": [{"default": {"providers": [{"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}}]}}]}),
         ),
         (
             Kind::MeshMetric,

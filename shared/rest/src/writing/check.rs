@@ -11,6 +11,7 @@ use ursa_backend::{
         widening::{ScopeWidenings, zone_label},
     },
 };
+use ursa_diagnosis::hazards::{self, MeshCheckCache};
 use ursa_model::{
     FieldViolations, Kind, Labels, Resource, ResourceKey, ZoneName,
     kind::zone_insight::ZoneInsight,
@@ -81,6 +82,24 @@ pub(crate) fn widenings(site: &ControlPlaneMode, kind: Kind, document: &Document
         let of_label = zone_label(kind, &document.labels, None).tolerated_if(is_stored);
         found.refused.0.extend(of_label.refused.0);
         found.warnings.extend(of_label.warnings);
+    }
+    found
+}
+
+/// Refuses a new permission whose `allow` entries seem to restrict the clients of a gateway. `new` is the document as it would be stored.
+pub(crate) fn gateway_allowance(
+    new: &Resource,
+    document: &Document,
+    stored: Option<&Resource>,
+    catalog: &ResourceCatalog,
+) -> FieldViolations {
+    let mut found = FieldViolations::default();
+    if new.kind() == Kind::MeshTrafficPermission
+        && !document.is_restored
+        && !stored.is_some_and(|stored| has_spec(stored, &document.spec))
+        && let Some(finding) = hazards::idle_allowance(new, &MeshCheckCache::new(catalog, new.mesh()))
+    {
+        found.add("spec.targetRef", format!("{}. {}", finding.message, finding.advice));
     }
     found
 }

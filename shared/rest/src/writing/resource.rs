@@ -241,6 +241,9 @@ pub(super) async fn plan_put(
     let owner = owner.map_err(|why| Error::invalid_field(title, "mesh", why.to_string()))?;
     let stored = preview(&subject, &document.spec, &labels, existing.as_deref());
     let mut refused = gateway_certificates::check_renewal(&stored, existing.as_deref(), catalog);
+    refused
+        .0
+        .extend(check::gateway_allowance(&stored, &document, existing.as_deref(), catalog).0);
     let outdated = validation::moved::check(&document.candidate(kind, mesh, name), existing.as_deref(), &catalog.durable);
     refused.0.extend(outdated.0);
     let uses_identities = || {

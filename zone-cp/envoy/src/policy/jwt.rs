@@ -209,7 +209,7 @@ fn provider(plan: &JwtProviderConf, keys: &str) -> JwtProvider {
     };
     message!(JwtProvider {
         issuer: plan.issuer.clone(),
-        audiences: plan.audiences.clone(),
+        audiences: plan.required_audiences().to_vec(),
         forward: plan.forward,
         payload_in_metadata: if plan.claims.is_empty() { String::new() } else { plan.name.clone() },
         from_headers: from

@@ -120,7 +120,7 @@ fn user_object_name_gets_its_namespace_as_suffix() {
 fn only_the_namespace_of_the_installation_may_name_the_secrets_of_the_mesh() {
     let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "a"}});
     let jwt = |login: Option<Value>| {
-        let mut provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
+        let mut provider = json!({"name": "a", "issuer": "https://id", "audiences": ["shop"], "jwks": {"uri": "https://id/keys"}});
         login.into_iter().for_each(|login| provider["login"] = login);
         (Kind::MeshJWT, json!({"rules": [{"default": {"providers": [provider]}}]}))
     };

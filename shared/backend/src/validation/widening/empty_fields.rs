@@ -113,7 +113,6 @@ const REQUIREMENT: &str = "rules/*/default/requirements/*";
 
 const OF_JWT: &[LimitingField] = &[
     row("rules/*/default", "providers", "no provider of its own", |_, _| Refused).only_if(Value::is_null),
-    row("rules/*/default/providers/*", "audiences", "any audience", |_, _| Refused),
     row("rules/*/default/providers/*", "claims", "any claims", |_, _| Refused),
     row("rules/*/default/providers/*", "claims/*", "any value", |_, _| Refused),
     row(REQUIREMENT, "providers", "all providers", |_, requirement| {

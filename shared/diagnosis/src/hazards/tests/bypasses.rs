@@ -97,3 +97,15 @@ fn denial_that_selects_only_an_ingress_is_reported() {
         }
     }
 }
+
+#[test]
+fn stored_jwt_provider_without_audiences_fails_the_check() {
+    let mut mesh = mesh(&[]);
+    let mut conf = tokens();
+    conf["providers"][0]["audiences"] = json!([]);
+    mesh.store(Kind::MeshJWT, "users", Labels::new(), of_workload("backend", conf.clone()));
+    one(&checked(&mesh, "guards"), &["Failed: ", "providers[0].audiences is missing"]);
+    conf["providers"][0]["audiences"] = json!(["*"]);
+    mesh.store(Kind::MeshJWT, "users", Labels::new(), of_workload("backend", conf));
+    none(&checked(&mesh, "guards"));
+}
