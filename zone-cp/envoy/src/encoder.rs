@@ -61,6 +61,10 @@ impl ProxyConfigEncoder {
         }
         let mut resources = BTreeMap::new();
         let mut warnings = plan.warnings;
+        let failed_patch = problems.split_first().map(|(first, others)| match others.len() {
+            0 => first.as_str().into(),
+            more => format!("{first}; and {more} more").into(),
+        });
         warnings.extend(problems);
         if let Some(outbounds) = &shared.outbounds {
             for (kind, common) in outbounds.encoded(&self.cache) {
@@ -81,6 +85,7 @@ impl ProxyConfigEncoder {
             metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
             tunnels: plan.tunnels.unwrap_or_default(),
             warnings,
+            failed_patch,
             endpoint_source: None,
         }
     }

@@ -312,7 +312,8 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     if builder.mesh.balances_adaptively {
         policy::load_balancing::adapt_by_default(backend, &mut cluster);
     }
-    policy::load_balancing::drop_unusable_adaptation(&mut cluster, !builder.lacks_route_filters);
+    let may_adapt = !builder.lacks_route_filters && !policy::proxy_patch::sets_balancer(builder.matched, &builder.plan, &name);
+    policy::load_balancing::drop_unusable_adaptation(&mut cluster, may_adapt);
     own_zone::set_pings(&mut cluster);
     own_zone::let_tcp_readers_pause(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);

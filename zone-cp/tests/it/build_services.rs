@@ -121,3 +121,19 @@ fn adaptive_default_of_a_mesh_ranks_below_affinity_and_policies() {
     add_labels(&mut zone, Kind::MeshService, "backend", label_map([(SESSION_AFFINITY, "ClientIP")]));
     assert!(!is_adaptive(&mut zone) && cluster(&mut zone).lb_policy() == LbPolicy::RingHash);
 }
+
+#[test]
+fn patched_balancer_ends_the_adaptive_one() {
+    let mut zone = zone([WELL, WELL]);
+    set_plain(&mut zone, &[]);
+    zone.put_at(Kind::Mesh, "", MESH, label_map([(LOAD_BALANCER, ADAPTIVE)]), json!({}), None);
+    for (name, lb_policy, is_adaptive) in [("other", LbPolicy::RoundRobin, true), (BACKEND_EAST, LbPolicy::Random, false)] {
+        let patch = json!({"cluster": {"operation": "Patch", "match": {"name": name}, "value": "lbPolicy: RANDOM"}});
+        zone.put_policy(Kind::MeshProxyPatch, "own", json!({"default": {"appendModifications": [patch]}}));
+        let cluster = cluster(&mut zone);
+        assert_eq!(
+            (cluster.lb_policy(), cluster.load_balancing_policy.is_some()),
+            (lb_policy, is_adaptive)
+        );
+    }
+}

@@ -55,6 +55,11 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
         let mut said = [0; 5];
         stream.read_exact(&mut said).await.unwrap();
         assert_eq!(&said, b"HELLO");
+        let (answer, _) = first_line(&it.http, &request.replace("/chat", "/no-websocket")).await;
+        assert!(
+            answer.contains(" 502 "),
+            "status 200 of the application opens no WebSocket: {answer:?}"
+        );
     }
     for envoy in [it.frontend, it.backend] {
         assert_eq!(envoy.complaints().await, Vec::<String>::new());

@@ -33,6 +33,7 @@ pub(crate) async fn echo(instance: &'static str, address: String) {
         if headers
             .get("upgrade")
             .is_some_and(|to| to == "SPDY/3.1" || to.as_bytes().eq_ignore_ascii_case(b"websocket"))
+            && uri.path() != "/no-websocket"
         {
             tokio::spawn(async move {
                 let stream = hyper::upgrade::on(request).await.unwrap();

@@ -333,3 +333,36 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
         assert_eq!((answer.status, &answer.json()["instance"]), (200, &json!("west")));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_of_a_gateway_cannot_force_a_trace() {
+    const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let Some(binary) = binary() else { return };
+    let silent_collector = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent_collector.local_addr().unwrap();
+    let mut it = GatewayFixture::start(&binary).await;
+    let [port, _] = it.ports;
+    it.zone.put_gateway(json!({"listeners": [http(port)]}));
+    let items = [to("", &[], json!([rule("/", to_backend())]))];
+    it.zone.put_policy(Kind::MeshHTTPRoute, "shop", json!({ "to": items }));
+    let named = crate::support::labels([(labels::DISPLAY_NAME, "collector")]);
+    let backend = json!({"type": "OpenTelemetry", "openTelemetry": {"backendRef": {"kind": "MeshOpenTelemetryBackend", "labels": named}}});
+    let endpoint = json!({"endpoint": {"address": address.ip(), "port": address.port()}, "protocol": "http"});
+    it.zone.put(Kind::MeshOpenTelemetryBackend, "collector", named, endpoint);
+    let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
+    for (random, is_joined) in [(0, false), (100, true)] {
+        let trace = json!({"default": {"backends": [backend], "sampling": {"random": random}}});
+        it.zone.put_policy(Kind::MeshTrace, "all", trace);
+        it.push().await;
+        let headers = [("traceparent", parent.as_str()), ("x-client-trace-id", "a")];
+        wait_answer("the gateway decides about the trace", &it.at(port), "/", &headers, |answer| {
+            answer.status == 200 && {
+                let seen = answer.json();
+                let passed = seen["headers"]["traceparent"].as_str().unwrap_or(&parent);
+                passed != parent && [passed.contains(TRACE), passed.ends_with("-01")] == [is_joined; 2]
+            }
+        })
+        .await;
+    }
+    assert_eq!(it.complaints().await, NO_WARNINGS);
+}

@@ -140,6 +140,8 @@ pub struct ProxySnapshot {
     /// A message for each part of the configuration that could not be built. The messages appear in the proxy's DataplaneInsight and in the
     /// log.
     pub warnings: Vec<String>,
+    /// Why a modification of a MeshProxyPatch could not be applied. The proxy then does not count as running its configuration.
+    pub failed_patch: Option<Arc<str>>,
     /// Rebuilds only the endpoints. It is `None` if an endpoint change needs a full build.
     pub endpoint_source: Option<Arc<dyn ProxyEndpointBuilder>>,
 }

@@ -4,8 +4,9 @@
 use envoy_types::{
     pb::envoy::{
         config::{
+            common::mutation_rules::v3::{HeaderMutation, header_mutation::Action},
             core::v3::{
-                Http3ProtocolOptions, HttpProtocolOptions, TransportSocket, address::Address,
+                Http3ProtocolOptions, HttpProtocolOptions, TransportSocket, TypedExtensionConfig, address::Address,
                 http_protocol_options::HeadersWithUnderscoresAction, socket_address::Protocol, transport_socket,
             },
             listener::v3::{Listener, ListenerFilter, QuicProtocolOptions, UdpListenerConfig, listener_filter},
@@ -18,6 +19,7 @@ use envoy_types::{
                     http_connection_manager::{CodecType, PathWithEscapedSlashesAction, ServerHeaderTransformation, UpgradeConfig},
                 },
             },
+            http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyMutation,
             transport_sockets::{
                 quic::v3::QuicDownstreamTransport,
                 tls::v3::{CommonTlsContext, DownstreamTlsContext},
@@ -131,5 +133,37 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &GatewayHttpPlan) ->
             ..common
         })),
         ..message
+    })
+}
+
+/// The request headers by which a client joins a trace or forces one: those of W3C, B3, Datadog and Envoy.
+const TRACE_HEADERS: [&str; 13] = [
+    "traceparent",
+    "tracestate",
+    "b3",
+    "x-b3-traceid",
+    "x-b3-spanid",
+    "x-b3-parentspanid",
+    "x-b3-sampled",
+    "x-b3-flags",
+    "x-datadog-trace-id",
+    "x-datadog-parent-id",
+    "x-datadog-sampling-priority",
+    "x-datadog-tags",
+    "x-client-trace-id",
+];
+
+/// Builds the extension that removes [`TRACE_HEADERS`]. An HTTP filter would run after Envoy has started the span.
+pub(super) fn remove_trace_headers() -> TypedExtensionConfig {
+    let remove = |name: &str| {
+        message!(HeaderMutation {
+            action: Some(Action::Remove(name.into())),
+        })
+    };
+    message!(TypedExtensionConfig {
+        name: "envoy.http.early_header_mutation.header_mutation".into(),
+        typed_config: Some(pack_any(message!(EarlyMutation {
+            mutations: TRACE_HEADERS.map(remove).into(),
+        }))),
     })
 }

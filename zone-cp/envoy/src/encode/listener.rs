@@ -271,6 +271,12 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
             .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
+        early_header_mutation_extensions: http
+            .tracing
+            .iter()
+            .filter(|plan| plan.begins_traces)
+            .map(|_| gateway::remove_trace_headers())
+            .collect(),
         local_reply_config: http.marks_undelivered.then(|| super::retry_marks::local_replies(http.marks_broken)),
         ..defaults::manager(http)
     });

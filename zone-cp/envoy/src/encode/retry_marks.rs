@@ -3,8 +3,12 @@
 
 use envoy_types::pb::envoy::{
     config::{
-        accesslog::v3::{AccessLogFilter, AndFilter, HeaderFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
+        accesslog::v3::{
+            AccessLogFilter, AndFilter, ComparisonFilter, HeaderFilter, ResponseFlagFilter, StatusCodeFilter,
+            access_log_filter::FilterSpecifier, comparison_filter::Op,
+        },
         common::matcher::v3::{HttpHeadersMatch, MatchPredicate, match_predicate::Rule},
+        core::v3::RuntimeUInt32,
         route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
     },
     extensions::{
@@ -14,7 +18,10 @@ use envoy_types::pb::envoy::{
 };
 use ursa_zone_xds::message;
 
-use super::{common::text, route::header_options};
+use super::{
+    common::{text, uint},
+    route::header_options,
+};
 use crate::plan::{
     TextMatch,
     retry::{BROKEN_HEADER, UNDELIVERED_HEADER, UNREACHABLE},
@@ -40,9 +47,34 @@ pub(super) fn local_replies(marks_broken: bool) -> LocalReplyConfig {
     }
     // The flags mean a failed connection, no healthy endpoint, and a full circuit breaker.
     mappers.push(mark(flags(&["UF", "UH", "UO"]), UNDELIVERED_HEADER, UNREACHABLE));
+    mappers.push(failed_handshake());
     message!(LocalReplyConfig {
         mappers,
         body_format: None,
+    })
+}
+
+/// Builds the mapper that turns a success into 502 if an HTTP/1 server answers a WebSocket request with it. Envoy repeats that status as its
+/// own reply. Between proxies it would mean that the WebSocket is open (RFC 8441, 5), so the client would get 101.
+/// Source: Envoy, `CodecBridge::decodeHeaders` in `source/common/router/upstream_codec_filter.cc`.
+fn failed_handshake() -> ResponseMapper {
+    let status = |op: Op, default_value| {
+        let value = Some(message!(RuntimeUInt32 {
+            default_value,
+            runtime_key: format!("ursa.failed_handshake.{default_value}"),
+        }));
+        let comparison = Some(message!(ComparisonFilter { op: op.into(), value }));
+        filter(FilterSpecifier::StatusCodeFilter(message!(StatusCodeFilter { comparison })))
+    };
+    let header = Some(message!(HeaderMatcher {
+        name: "upgrade".into(),
+        header_match_specifier: Some(HeaderMatchSpecifier::PresentMatch(true)),
+    }));
+    let is_upgrade = filter(FilterSpecifier::HeaderFilter(message!(HeaderFilter { header })));
+    let filters = vec![is_upgrade, status(Op::Ge, 200), status(Op::Le, 299)];
+    message!(ResponseMapper {
+        filter: Some(filter(FilterSpecifier::AndFilter(message!(AndFilter { filters })))),
+        status_code: Some(uint(502)),
     })
 }
 

@@ -257,6 +257,9 @@ pub struct TracingPlan {
     pub overall: Option<i64>,
     pub client: Option<i64>,
     pub random: Option<i64>,
+    /// Whether a request's own trace headers are removed, so that its client cannot force a trace.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub begins_traces: bool,
     pub tags: Vec<SpanTag>,
     /// The tracer that exports the spans.
     pub provider: FilterExtension,

@@ -70,11 +70,11 @@ pub(crate) fn adapt_by_default(to: &DestinationPort<'_>, cluster: &mut ClusterPl
     }
 }
 
-/// Returns a cluster to plain round robin if adaptation cannot work. `has_filters` says that the proxy's Envoy can run its script.
-/// Call it after all policies are applied.
-pub(crate) fn drop_unusable_adaptation(cluster: &mut ClusterPlan, has_filters: bool) {
+/// Returns a cluster to plain round robin if adaptation cannot work. `may_adapt` says that the proxy's Envoy can run its script,
+/// and that no patch sets another balancer. Call it after all policies are applied.
+pub(crate) fn drop_unusable_adaptation(cluster: &mut ClusterPlan, may_adapt: bool) {
     // Envoy's `fail_traffic_on_panic` cannot be combined with the locality weights that adaptation needs.
-    if cluster.is_adaptive() && (cluster.fails_on_panic || !has_filters) {
+    if cluster.is_adaptive() && (cluster.fails_on_panic || !may_adapt) {
         cluster.balancer = None;
     }
 }

@@ -1,6 +1,6 @@
 //! MeshProxyPatch changes the encoded Envoy resources after everything else, so it is not among [`super::EFFECTS`].
 //!
-//! A modification that cannot be applied changes nothing, and is reported. A patched resource has
+//! A modification that cannot be applied changes nothing, and counts as a refusal ([`ProxySnapshot::failed_patch`]). A patched resource has
 //! fallbacks in case Envoy rejects it ([`ProxySnapshot::fallbacks`]).
 //!
 //! Ursa sends routes over RDS, so virtual hosts are patched in the route configuration. Source:
@@ -41,6 +41,21 @@ pub(crate) fn of(matched: &ProxyPolicies) -> Vec<EnvoyModification> {
         .get(&Kind::MeshProxyPatch)
         .and_then(|rule| rule.conf::<ProxyPatchConf>());
     said.and_then(|conf| conf.append_modifications).unwrap_or_default()
+}
+
+/// Whether a modification patches the `lbPolicy` of this cluster. Envoy would ignore it beside the `loadBalancingPolicy` of an adaptive cluster.
+pub(crate) fn sets_balancer(matched: &ProxyPolicies, plan: &ProxyConfigPlan, cluster: &str) -> bool {
+    of(matched).iter().any(|modification| {
+        let written = serde_json::to_string(&modification.cluster).unwrap_or_default();
+        (written.contains("lbPolicy") || written.contains("lb_policy"))
+            && is_about(
+                plan,
+                modification,
+                XdsType::Cluster,
+                cluster,
+                origin(plan, XdsType::Cluster, cluster),
+            )
+    })
 }
 
 /// Returns the names of the plan's listeners that its modifications match or replace.

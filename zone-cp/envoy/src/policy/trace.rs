@@ -146,10 +146,19 @@ impl Tracer {
                     } else {
                         name
                     };
-                    http.tracing = Some(self.tracing(listener.direction, name));
+                    http.tracing = Some(TracingPlan {
+                        begins_traces: http.public.is_some() && self.samples(),
+                        ..self.tracing(listener.direction, name)
+                    });
                 }
             }
         }
+    }
+
+    /// Whether only a share of the requests is traced at random.
+    fn samples(&self) -> bool {
+        let random = self.conf.sampling.as_ref().and_then(|sampling| sampling.random.as_ref());
+        random.and_then(IntOrString::millionths).is_some_and(|share| share < 100_000_000)
     }
 
     /// Returns the random share in millionths, if OpenTelemetry's sampler applies it in place of the listener. A listener would also drop
@@ -178,6 +187,7 @@ impl Tracer {
             overall: percentage(sampling.overall.as_ref()),
             client: percentage(sampling.client.as_ref()),
             random: percentage(sampling.random.as_ref()).filter(|_| self.share_of_new_traces().is_none()),
+            begins_traces: false,
             tags: said.iter().cloned().chain(own).collect(),
             provider: self.provider(direction, listener),
         }

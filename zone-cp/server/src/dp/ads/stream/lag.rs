@@ -29,6 +29,8 @@ pub(super) struct LagTracker {
     after_endpoints: Option<(Position, Instant)>,
     /// The message about Envoy's last refusal.
     pub(super) refusal: Option<Arc<str>>,
+    /// Why the newest configuration lacks a modification of a MeshProxyPatch.
+    failed_patch: Option<Arc<str>>,
     /// The cause for which the proxy is reported as behind.
     reported: Option<LagCause>,
 }
@@ -42,6 +44,7 @@ impl Default for LagTracker {
             change: (0, u64::MAX),
             after_endpoints: None,
             refusal: None,
+            failed_patch: None,
             reported: None,
         }
     }
@@ -70,17 +73,24 @@ impl LagTracker {
     }
 
     /// Updates the lag from the state of the stream. `built` is the zone revision of the newest configuration.
-    fn update(&mut self, machine: &AdsStateMachine, built: u64) {
-        if self.change.0 != machine.changes() {
+    fn update(&mut self, machine: &AdsStateMachine, built: u64, failed_patch: Option<&Arc<str>>) {
+        // A patch that fails changes no resource, but its write must not count as in effect.
+        if self.change.0 != machine.changes() || self.failed_patch.as_ref() != failed_patch {
             (self.change, self.before_change) = ((machine.changes(), built), self.before_build);
+            self.failed_patch = failed_patch.cloned();
         }
         let earlier = self.lag.take().map(|lag| (lag.runs, lag.since));
-        self.lag = machine.pending().map(|pending| {
+        let of_envoy = machine.pending().map(|pending| {
+            let refusal = self.refusal.clone().filter(|_| pending == ConfigPendingReason::Refusal);
+            (pending, refusal)
+        });
+        let of_patch = failed_patch.map(|why| (ConfigPendingReason::Refusal, Some(why.clone())));
+        self.lag = of_envoy.or(of_patch).map(|(pending, refusal)| {
             let (runs, since) = earlier.unwrap_or_else(|| (self.before_change, Instant::now()));
             Lag {
                 runs,
                 since,
-                refusal: self.refusal.clone().filter(|_| pending == ConfigPendingReason::Refusal),
+                refusal,
                 pending,
             }
         });
@@ -91,7 +101,8 @@ impl StreamTask<'_> {
     /// Records in the connection registry what Envoy runs, and reports when the proxy falls behind or catches up.
     pub(super) fn publish_lag(&mut self) {
         if let Some(built) = &self.built {
-            self.lag.update(&self.machine, built.snapshot.zone_revision);
+            self.lag
+                .update(&self.machine, built.snapshot.zone_revision, built.snapshot.failed_patch.as_ref());
             self.registration
                 .runs(self.progress.revision, self.lag.change.1, self.lag.lag.clone());
         }
@@ -155,7 +166,7 @@ mod tests {
                     ..DeltaDiscoveryRequest::default()
                 });
             }
-            self.tracker.update(&self.machine, self.revision);
+            self.tracker.update(&self.machine, self.revision, None);
         }
 
         fn change(&mut self) {
@@ -216,5 +227,13 @@ mod tests {
         assert_eq!(stream.state(), Some((Some(29), true)));
         (0..2).for_each(|_| stream.accept());
         assert_eq!(stream.state(), None);
+
+        let Stream { machine, tracker, .. } = &mut stream;
+        tracker.update(machine, 40, Some(&"no such path".into()));
+        let lag = tracker.lag.as_ref().unwrap();
+        assert_eq!((lag.cause(), lag.message()), (LagCause::Refused, "no such path".to_owned()));
+        assert_eq!(tracker.change.1, 40, "a patch that fails is a change that Envoy does not run");
+        tracker.update(machine, 41, None);
+        assert_eq!(tracker.lag, None);
     }
 }
