@@ -71,7 +71,7 @@ fn upgrade_check_names_the_stored_resources_that_fail_the_validation() {
 }
 
 #[test]
-fn upgrade_check_asks_to_repeat_only_the_permissions_that_deny() {
+fn upgrade_check_asks_to_review_only_the_permissions_that_deny() {
     for (list, is_asked) in [("allow", false), ("deny", true)] {
         let bed = CtlFixture::new();
         let rule = json!({"default": {list: [{"spiffeID": {"type": "Exact", "value": "spiffe://shop/web"}}]}});
@@ -80,7 +80,7 @@ fn upgrade_check_asks_to_repeat_only_the_permissions_that_deny() {
         let responses = responses.map(|(path, body)| (path.to_owned(), body));
         bed.api.lock().unwrap().resources.extend(responses);
         let done = bed.run(&["upgrade", "check", "--from", "0.7"]);
-        let shown = ["Repeat each", "Give a token"].map(|text| done.out.contains(text));
+        let shown = ["Review your denials", "Give a token"].map(|text| done.out.contains(text));
         assert_eq!((done.code, shown), (0, [is_asked, true]), "{}{}", done.out, done.err);
     }
 }
