@@ -221,7 +221,8 @@ fn plan_with(
     outbound::build(&mut builder, chosen);
     builder.observe();
     if let Some(revoked) = &mesh.revoked {
-        encode::revocation::refuse(revoked, &mut builder.plan);
+        let has_route_filters = builder.updates_filters_in_place();
+        encode::revocation::refuse(revoked, &mut builder.plan, has_route_filters);
     }
     builder.plan.patches = policy::proxy_patch::of(&matched);
     let patched = policy::proxy_patch::listeners(&builder.plan);

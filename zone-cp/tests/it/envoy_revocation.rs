@@ -29,12 +29,17 @@ async fn start(token: Option<&str>) -> Option<OneZone> {
     let everybody = serde_json::json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
     let rules = serde_json::json!({"rules": [{"default": {"allow": everybody}}]});
     it.zone.put_policy(Kind::MeshTrafficPermission, "all", rules);
+    certify(&mut it, token);
+    it.push().await;
+    Some(it)
+}
+
+/// Gives the frontend a new certificate of this token.
+fn certify(it: &mut OneZone, token: Option<&str>) {
     let (id, token) = (spiffe_id("east", "frontend").parse().unwrap(), token.map(TokenDigest::of));
     let svid = ca("east").issue_for(&id, &[], token, Duration::from_secs(3600), OffsetDateTime::now_utc());
     let svid = svid.unwrap();
     it.zone.replace_certificate("frontend-1", (svid.cert_chain_pem, svid.key_pem));
-    it.push().await;
-    Some(it)
 }
 
 async fn expect(it: &mut OneZone, what: &str, is_let_in: bool) {
@@ -61,12 +66,15 @@ async fn certificate_of_a_revoked_token_is_refused_from_every_list() {
     expect(&mut it, "a full list lacks it", true).await;
     it.zone.put_secret(&format!("made-in-zone-{LIST}"), "mine");
     expect(&mut it, "the zone has revoked it", false).await;
-    it.zone.put_secret(&format!("made-in-zone-{LIST}"), "");
-    it.zone.put_secret(LIST, "");
-    expect(&mut it, "the lists are empty", true).await;
+    it.zone.delete(Kind::Secret, &format!("made-in-zone-{LIST}"));
+    it.zone.delete(Kind::Secret, LIST);
+    expect(&mut it, "the lists are deleted", true).await;
     let spec = serde_json::to_value(Secret::of(b"mine")).unwrap();
     it.zone.put_raw(Kind::GlobalSecret, "", LIST, Labels::new(), spec, None);
     expect(&mut it, "Kuma's GlobalSecret has it", false).await;
+    // The frontend's pool has a connection with the old certificate.
+    certify(&mut it, Some("new"));
+    expect(&mut it, "it has a new token", true).await;
     assert_eq!(it.backend.complaints().await, Vec::<String>::new());
 }
 

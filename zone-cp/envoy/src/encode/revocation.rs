@@ -25,14 +25,28 @@ use ursa_zone_xds::{
     message,
 };
 
-use super::{handshake::MAX_LENGTH, predicate::extension, rbac::action};
-use crate::plan::{ProxyConfigPlan, listener::ConnectionHandler, permission::RbacPlan};
+use super::{handshake::MAX_LENGTH, predicate::extension, rbac::action, renewal::shared_script};
+use crate::plan::{FilterExtension, ProxyConfigPlan, listener::ConnectionHandler, permission::RbacPlan};
 
 /// Name of the RBAC action that denies a revoked certificate.
 const REVOKED: &str = "revoked_token";
+/// Name of the filter that drains the connection of a denied certificate. A caller keeps its pooled connections when it gets a new
+/// certificate, so it would get 403 for good.
+const DRAIN: &str = "ursa.revoked";
+const DRAIN_SCRIPT: &str = r#"function envoy_on_response(h)
+  if h:headers():get(":status") ~= "403" and not h:headers():get("grpc-status") then return end
+  local rbac = h:streamInfo():dynamicMetadata():get("envoy.filters.http.rbac")
+  if rbac and rbac.enforced_effective_policy_id == "revoked_token" then h:streamInfo():drainConnectionUponCompletion() end
+end"#;
 
-/// Adds the revoked certificates to all permissions of a plan.
-pub(crate) fn refuse(revoked: &Arc<RevokedCertificates>, plan: &mut ProxyConfigPlan) {
+/// Adds the revoked certificates to all permissions of a plan. `has_route_filters` says whether the proxy runs filters that its routes bring.
+pub(crate) fn refuse(revoked: &Arc<RevokedCertificates>, plan: &mut ProxyConfigPlan, has_route_filters: bool) {
+    for config in plan.routes.values_mut().filter(|_| has_route_filters) {
+        if config.routes.iter().any(|route| route.permissions.is_some()) {
+            let drain = FilterExtension::new(DRAIN, (), |()| shared_script(DRAIN, DRAIN_SCRIPT, None));
+            config.guards.push(drain);
+        }
+    }
     let chains = plan.listeners.values_mut().flat_map(|listener| &mut listener.chains);
     let of_connections = chains.filter_map(|chain| match &mut chain.handler {
         ConnectionHandler::Tcp(tcp) => tcp.permissions.as_mut(),
