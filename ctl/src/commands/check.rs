@@ -230,7 +230,7 @@ fn findings(facts: &Facts) -> Vec<check::NamedCheckResult> {
     let mut all: Vec<check::NamedCheckResult> = listed.chain(others.cloned()).collect();
     for offer in all
         .iter_mut()
-        .filter(|check| check.finding.advice.ends_with(retries::APPLY_COMMAND))
+        .filter(|check| check.finding.advice.ends_with(ursa_diagnosis::APPLY_COMMAND))
     {
         offer.finding.advice += &flags(&facts.access);
     }
@@ -250,7 +250,7 @@ fn flags(access: &ConnectionArgs) -> String {
     ];
     flags
         .iter()
-        .filter_map(|(flag, value)| Some(format!(" {flag} {}", retries::quoted(value.as_ref()?))))
+        .filter_map(|(flag, value)| Some(format!(" {flag} {}", ursa_diagnosis::quoted(value.as_ref()?))))
         .collect()
 }
 
@@ -298,7 +298,7 @@ impl CheckArgs {
 fn text(found: &[check::NamedCheckResult]) -> String {
     let (width, paint) = (width(), Paint::stdout());
     // Do not wrap the findings that contain a long shell command, which a line break would split.
-    let commands = [retries::APPLY_COMMAND, ursa_model::port_protocol::FIELD_MANAGER];
+    let commands = [ursa_diagnosis::APPLY_COMMAND, ursa_model::port_protocol::FIELD_MANAGER];
     let line = |check: &check::NamedCheckResult| {
         render(
             &check.finding,

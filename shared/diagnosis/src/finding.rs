@@ -160,6 +160,14 @@ pub(crate) fn named_zones(zones: &[impl AsRef<str>]) -> String {
     format!("zone{} {}", if zones.len() == 1 { "" } else { "s" }, listed(zones))
 }
 
+/// The end of an advice that is a shell command. A client appends the flags that select its control plane.
+pub const APPLY_COMMAND: &str = "| ursactl apply -f -";
+
+/// Quotes a word for the shell.
+pub fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 /// Joins the first few names, and counts the rest.
 pub fn listed<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     let mut names = names.into_iter();

@@ -34,7 +34,7 @@ pub mod why;
 
 pub use codes::{AlarmTrigger, FindingCode};
 pub use evidence::{IncidentEvidence, LostProxy, caller, with_accounts};
-pub use finding::{CheckFinding, CheckStatus, FindingSubject, listed};
+pub use finding::{APPLY_COMMAND, CheckFinding, CheckStatus, FindingSubject, listed, quoted};
 pub use objects::OBJECT_EVENTS;
 pub use ursa_rollout::refusals::DenialClassifier;
 pub use ursa_traffic::verdict::{Assessment, HealthEvidence};

@@ -241,7 +241,7 @@ fn no_route_runs_without_its_guards_in_any_order_of_builds_and_changes() {
 }
 
 #[test]
-fn change_of_tokens_or_keys_replaces_no_listener() {
+fn change_of_tokens_or_keys_replaces_only_the_listeners_that_it_closes() {
     let (mut zone, encoder) = (zone(), ProxyConfigEncoder::default());
     let mut listeners = |tokens, keys: &str| {
         GuardSetup {
@@ -256,8 +256,17 @@ fn change_of_tokens_or_keys_replaces_no_listener() {
         })
     };
     let first = listeners(JwtSetup::Off, "{}");
-    assert_eq!(listeners(JwtSetup::Required, r#"{"keys": [{"kid": "1"}]}"#), first);
-    assert_eq!(listeners(JwtSetup::Required, r#"{"keys": [{"kid": "2"}]}"#), first);
+    let guarded = listeners(JwtSetup::Required, r#"{"keys": [{"kid": "1"}]}"#);
+    let replaced = guarded
+        .iter()
+        .flatten()
+        .filter(|one| !first.iter().flatten().any(|old| old == *one));
+    // These two ports are not HTTP, so they begin to refuse every connection.
+    assert_eq!(
+        Vec::from_iter(replaced.map(|(_, name, _)| name.to_string())),
+        ["self_inbound_dp_sql", "self_gateway_dp_443"]
+    );
+    assert_eq!(listeners(JwtSetup::Required, r#"{"keys": [{"kid": "2"}]}"#), guarded);
 }
 
 #[test]

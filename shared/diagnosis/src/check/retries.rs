@@ -6,10 +6,7 @@ use ursa_model::{
 };
 use ursa_policy::defaults::HTTP_RETRY_ON as RETRY_ON;
 
-use crate::{CheckFinding, CheckStatus, FindingSubject, IncidentEvidence};
-
-/// The end of an advice that is a shell command. A client appends the flags that select its control plane.
-pub const APPLY_COMMAND: &str = "| ursactl apply -f -";
+use crate::{APPLY_COMMAND, CheckFinding, CheckStatus, FindingSubject, IncidentEvidence, quoted};
 
 /// Returns the policies of a kind that may be initial policies, in the form of the REST API.
 pub(super) fn initial(evidence: &IncidentEvidence, kind: Kind) -> Vec<Value> {
@@ -106,11 +103,6 @@ pub fn without_repeated_posts(spec: &Value) -> Option<Value> {
     let repeats = |item: &Value| repeats_every_method(&item["default"]["http"]) || repeats_every_method(&item["default"]["grpc"]);
     spec["to"].as_array()?.iter().find(|item| repeats(item))?;
     updated(&json!({"spec": spec}))?.get("spec").cloned()
-}
-
-/// Quotes a word for the shell.
-pub fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

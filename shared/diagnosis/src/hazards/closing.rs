@@ -20,10 +20,7 @@ use super::{
     ports::{self, Port},
     survey::{Proxy, namespace},
 };
-use crate::{
-    check::retries::{APPLY_COMMAND, quoted},
-    health::insight_of,
-};
+use crate::{APPLY_COMMAND, health::insight_of, quoted};
 
 /// The kinds that [`closing_ports`] reads.
 pub const READ_KINDS: [Kind; 11] = [
