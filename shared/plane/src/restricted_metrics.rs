@@ -28,7 +28,7 @@ const MAX_FILE: u64 = 64 * 1024;
 pub enum MetricsReaders {
     /// Everybody who reaches the diagnostics port.
     Everybody,
-    /// Those whose Bearer token is in this file. It is read for each request, so the token can change.
+    /// Scrapers whose Bearer token is in this file. It is read for each request, so the token can change.
     WithToken(PathBuf),
 }
 
