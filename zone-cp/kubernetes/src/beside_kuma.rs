@@ -26,8 +26,8 @@ use tracing::{info, warn};
 use ursa_runtime::{Backoff, error::ErrorChain, lease::Deadline};
 
 use crate::{
-    Config, MANAGER, authority, mirror,
-    objects::{self, Group},
+    Config, MANAGER, authority,
+    objects::{self, Group, STATE},
 };
 
 /// The label of a namespace whose new Pods get Ursa's sidecar in place of Kuma's.
@@ -135,8 +135,8 @@ async fn try_take_over(client: &Client, config: &Config) -> Result<Result<(), Re
     maps.patch(MARKER, &PatchParams::default(), &begun).await?;
     let kinds = kinds(client, Group::BesideKuma).await?;
     // Somebody has deleted the objects with their CRDs, so the global control plane must send everything again.
-    if kinds.is_empty() && maps.get_opt(mirror::STATE).await?.is_some() {
-        maps.delete(mirror::STATE, &DeleteParams::default()).await?;
+    if kinds.is_empty() && maps.get_opt(STATE).await?.is_some() {
+        maps.delete(STATE, &DeleteParams::default()).await?;
     }
     for APIResource { kind, name, .. } in kinds {
         let from = Api::<DynamicObject>::all_with(client.clone(), &Group::BesideKuma.custom(&kind, &name));

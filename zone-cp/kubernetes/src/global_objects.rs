@@ -43,8 +43,7 @@ use self::{
 };
 use super::{
     config::GlobalApi,
-    mirror::STATE,
-    objects::{self, Installation},
+    objects::{self, Installation, STATE},
     progress::{Progress, Submission, has_settled},
     user_objects::UserObjects,
 };
@@ -208,7 +207,7 @@ impl Publisher {
         let maps = Api::namespaced(self.client.clone(), &self.place.namespace);
         // Read the record after the objects. If etcd is restored in between, only the record then lacks something.
         let recorded = KnownObjects::read(&maps).await.map_err(unreadable)?;
-        objects.known = recorded.next(&objects, &global);
+        objects.known = recorded.next(objects.valid.keys().chain(&objects.invalid), &global);
         let mut plan = plan::plan(&self.place.zone, &objects, &global);
         let has_lease = self.lease.as_ref().is_none_or(|lease| !lease.borrow().has_passed());
         if !has_lease || plan.action.is_some() && self.user_objects.borrow().global_changes != changes {

@@ -45,15 +45,13 @@ use self::{
 };
 use super::{
     MANAGER,
-    objects::{self, ClusterResource, Installation},
+    objects::{self, ClusterResource, Installation, STATE},
     sides::{News, ObjectState, Sides, Write, Written},
     user_objects::UserObjects,
     watch::{Access, Update, Watch},
 };
 
-/// Name of the ConfigMap that records sync progress: the last revision from the global control plane whose resources have all been written
-/// to the Kubernetes cluster.
-pub(super) const STATE: &str = "ursa-zone-state";
+/// The key in [`STATE`] of the last revision from the global control plane whose resources have all been written to the cluster.
 const GLOBAL: &str = "global";
 /// Maximum number of concurrent writes.
 const PARALLEL: usize = 16;

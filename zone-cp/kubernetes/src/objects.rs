@@ -27,6 +27,8 @@ use ursa_model::{
 use ursa_state::{PutOp, WritePrecondition};
 use ursa_zone_world::phase;
 
+/// Name of the ConfigMap in which the zone records its sync progress and its global objects.
+pub(super) const STATE: &str = "ursa-zone-state";
 /// Annotation of objects that this control plane writes.
 pub(super) const STORED: &str = "ursa.io/stored";
 /// Annotations that stop Argo CD from deleting a generated object. Such an object inherits Argo CD's tracking label from its Service or

@@ -16,8 +16,7 @@ use serde_json::json;
 use ursa_api::owned::OwnedResources;
 use ursa_model::{ResourceKey, hash::hashed};
 
-use super::plan::Objects;
-use crate::mirror::STATE;
+use crate::objects::STATE;
 
 /// The record's key in the zone's ConfigMap.
 const KEY: &str = "globalObjects";
@@ -43,7 +42,7 @@ impl KnownObjects {
     }
 
     /// Returns the record with the cluster's present objects, and without the objects whose resources are gone.
-    pub(super) fn next(&self, objects: &Objects, global: &OwnedResources) -> Self {
+    pub(super) fn next<'a>(&self, objects: impl Iterator<Item = &'a ResourceKey>, global: &OwnedResources) -> Self {
         // A restored global control plane has resources again whose objects were deleted. They must be deleted once more.
         let is_restored = !self.history.is_empty() && self.history != global.history;
         let rollouts = global.rollouts.iter().filter(|rollout| rollout.status.phase.is_active());
@@ -52,7 +51,7 @@ impl KnownObjects {
         let kept = stored.filter(|key| is_restored || self.contains(key)).map(|key| hash(&key));
         Self {
             history: global.history.clone(),
-            keys: objects.valid.keys().chain(&objects.invalid).map(hash).chain(kept).collect(),
+            keys: objects.map(hash).chain(kept).collect(),
         }
     }
 

@@ -60,7 +60,8 @@ impl Model {
     fn settle(&mut self) -> Vec<&'static str> {
         let mut actions = Vec::new();
         loop {
-            self.objects.known = self.objects.known.next(&self.objects, &self.global);
+            let present = self.objects.valid.keys().chain(&self.objects.invalid);
+            self.objects.known = self.objects.known.next(present, &self.global);
             self.last = plan::plan("east", &self.objects, &self.global);
             for (key, (_, submission)) in &self.last.statuses {
                 self.objects.valid.get_mut(key).unwrap().submission = submission.clone();
