@@ -47,7 +47,7 @@ spec:
 ---
 type: Mesh
 name: default
-labels: {ursa.io/destinations: on-demand}
+labels: {ursa.io/offline-zones: withdraw}
 ---
 type: MeshAccessLog
 mesh: default
