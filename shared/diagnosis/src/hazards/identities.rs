@@ -28,6 +28,15 @@ pub(super) fn has_identity(identities: &[Identity], proxy: &Proxy) -> bool {
     issuer(identities, proxy).is_some()
 }
 
+/// Whether these identities give a certificate to every proxy that can exist, so that no Dataplane has to be read.
+fn covers_all(identities: &[Identity]) -> bool {
+    let selects_all = |identity: &Identity| {
+        let selector = identity.spec.selector.as_ref().and_then(|selector| selector.dataplane.as_ref());
+        identity.resource.zone().is_none() && selector.is_some_and(|selector| selector.match_labels.is_empty())
+    };
+    identities.iter().any(selects_all) && identities.iter().all(|identity| identity.spec.provider.is_some())
+}
+
 /// Returns the mesh's identities after a resource was written or deleted.
 fn replace(identities: &mut Vec<Identity>, key: &ResourceKey, new: Option<Resource>) {
     identities.retain(|stored| stored.resource.key != *key);
@@ -38,7 +47,9 @@ fn replace(identities: &mut Vec<Identity>, key: &ResourceKey, new: Option<Resour
 /// or close ports.
 pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFinding> {
     let of_identities = || ops.iter().filter(|op| op.key().kind() == Kind::MeshIdentity);
-    let mut meshes: BTreeSet<&str> = of_identities().map(|op| op.key().mesh()).collect();
+    let deciding = [Kind::MeshIdentity, Kind::MeshTrafficPermission, Kind::MeshTLS];
+    let keys = ops.iter().map(WriteOp::key).filter(|key| deciding.contains(&key.kind()));
+    let mut meshes: BTreeSet<&str> = keys.map(ResourceKey::mesh).collect();
     for op in ops
         .iter()
         .filter(|op| matches!(op, WriteOp::Delete { key, .. } if key.kind() == Kind::Mesh))
@@ -56,6 +67,9 @@ pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFindin
             };
             replace(&mut after, op.key(), new);
         }
+        if after.is_empty() && before.is_empty() || covers_all(&after) {
+            return None;
+        }
         let losing = survey
             .proxies()
             .iter()
@@ -63,7 +77,11 @@ pub fn of_changes(ops: &[WriteOp], catalog: &ResourceCatalog) -> Vec<CheckFindin
         let losing: BTreeSet<String> = losing
             .map(|proxy| survey.placed(proxy.resource.workload(), &proxy.resource))
             .collect();
-        let closing = &survey.closed_with(&after) - &survey.closed_with(before);
+        let mut written = catalog.clone();
+        if let Ok((view, _)) = catalog.durable.preview(ops.to_vec()) {
+            written.durable = view;
+        }
+        let closing = &MeshCheckCache::new(&written, mesh).closed_with(&after) - &survey.closed_with(before);
         let effect = match (after.is_empty() && !before.is_empty(), losing.is_empty(), closing.is_empty()) {
             (true, ..) => format!(
                 "this leaves mesh {mesh} without a MeshIdentity. Its proxies accept every caller in plain text, whatever the permissions allow, \

@@ -56,7 +56,10 @@ pub(super) fn may_still_call(
     Some(CallFinding::unknown(
         CallStep::Caller,
         format!("{message}. If its sidecar still runs and its token is not revoked, it can make calls{until}"),
-        format!("{advice}. To stop its calls, run {}", deny_command(&proxy.resource)),
+        format!(
+            "{advice}. To stop its calls, revoke its token. {} stops all instances of its workload",
+            deny_command(&proxy.resource)
+        ),
     ))
 }
 

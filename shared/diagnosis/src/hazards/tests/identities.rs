@@ -128,3 +128,28 @@ fn port_without_a_certificate_stops_the_upgrade_until_its_command_is_run() {
     mesh.store(Kind::MeshTLS, "offered", Labels::new(), offered["spec"].clone());
     assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
 }
+
+#[test]
+fn permission_that_closes_a_port_without_a_certificate_gets_a_warning() {
+    let mut mesh = mesh(&[]);
+    mesh.delete(Kind::MeshTrafficPermission, "frontend");
+    let write = [WriteOp::Put(PutOp {
+        key: ResourceKey::new(Kind::MeshTrafficPermission, "default", "new").unwrap(),
+        labels: Labels::new(),
+        spec: of_workload("backend", json!({"allow": [{"method": "GET"}]})),
+        status: None,
+        owner: None,
+        expect: Default::default(),
+    })];
+    none(&lines(of_changes(&write, &mesh.catalog())));
+    mesh.store(
+        Kind::MeshIdentity,
+        "identity",
+        Labels::new(),
+        identity(&[("kuma.io/workload", "frontend")], None),
+    );
+    one(
+        &lines(of_changes(&write, &mesh.catalog())),
+        &["of backend in west", "They refuse every connection"],
+    );
+}

@@ -17,11 +17,13 @@ use ursa_model::{
 };
 use ursa_policy::{
     ParsedPolicy, ParsedResource,
-    access::{AcceptedCallers, AccessCall, PermissionLists},
+    access::{AccessCall, PermissionLists},
 };
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
-use super::{CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Selection, ServiceName, listed, readable_name, split_zone};
+use super::{
+    CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Proxy, Selection, ServiceName, listed, readable_name, split_zone,
+};
 use crate::evidence;
 
 /// The names of a denial, which follow from the full names of its caller and its service.
@@ -87,33 +89,18 @@ impl CallerServicePair {
             }
             found.items.push(policy);
         }
-        let is_open = |proxy: &super::Proxy, section: &str| state.accepts(proxy, section) == AcceptedCallers::CertifiedOrPlainText;
-        let open: BTreeSet<String> = match service.is_empty() {
+        let covered = match service.is_empty() {
             // One proxy stands for its workload.
             true => {
                 let mut workloads = BTreeSet::new();
-                let first = state
-                    .proxies
-                    .iter()
-                    .filter(|proxy| workloads.insert(evidence::caller(&proxy.resource)));
-                let open = first.filter(|proxy| state.matched(proxy).inbound.keys().any(|section| is_open(proxy, section)));
-                open.map(|proxy| evidence::caller(&proxy.resource).to_string()).collect()
+                let all = state.proxies.iter().map(Arc::as_ref);
+                let first = all.filter(|proxy| workloads.insert(evidence::caller(&proxy.resource)));
+                let sections = |proxy: &Proxy| Vec::from_iter(proxy.spec.networking.inbound.iter().map(|inbound| inbound.section()));
+                Vec::from_iter(first.flat_map(|proxy| sections(proxy).into_iter().map(move |section| (proxy, section))))
             }
-            false => {
-                let mut selected = selections.iter().flat_map(|one| one.ports(state));
-                selected
-                    .any(|(proxy, section)| is_open(proxy, &section))
-                    .then_some(service)
-                    .into_iter()
-                    .collect()
-            }
+            false => selections.iter().flat_map(|one| one.ports(state)).collect(),
         };
-        found.warnings.extend((!open.is_empty()).then(|| {
-            format!(
-                "every caller without a sidecar still gets into {}, because the MeshTLS there is Permissive",
-                listed(&open)
-            )
-        }));
+        found.warnings.extend(of_open_ports(state, covered));
         found.full_names = name.arguments;
         Ok(())
     }
@@ -144,6 +131,23 @@ impl CallerServicePair {
         found.full_names = name.arguments;
         Ok(())
     }
+}
+
+/// Returns the warning about those of a denial's `ports` that accept plain text. Each is a proxy with the name of an inbound.
+pub(super) fn of_open_ports<'a>(state: &MeshDiagnosisState<'_>, ports: impl IntoIterator<Item = (&'a Proxy, String)>) -> Option<String> {
+    let title = |(proxy, section): (&Proxy, String)| {
+        let inbound = proxy.spec.networking.inbound.iter().find(|inbound| inbound.section() == section)?;
+        let is_open = state.accepts(proxy, &section).include_plain_text();
+        is_open.then(|| format!("port {} of {}", inbound.port, evidence::caller(&proxy.resource)))
+    };
+    let open = BTreeSet::from_iter(ports.into_iter().filter_map(title));
+    (!open.is_empty()).then(|| {
+        format!(
+            "every caller without a sidecar still gets into {}, because plain text is accepted there. So does the denied caller, if it bypasses \
+             its sidecar or calls an instance's address",
+            listed(&open)
+        )
+    })
 }
 
 /// Returns the `deny` entries of a permission, as the proxies apply them.

@@ -121,12 +121,17 @@ impl<'a> ServiceName<'a> {
                     let other = title(backend.destination.resource());
                     let Some(release) = backend.destination.service().filter(|_| split.is_release) else {
                         let is_near = backend.destination.resource().label(K8S_NAMESPACE) == service.resource.label(K8S_NAMESPACE);
-                        warnings.insert(
-                            match denies && split.is_of_owner && is_near && backend.destination.outside().is_none() {
-                                true => format!("this also applies to the requests that a route sends from {name} to {other}"),
-                                false => format!("a route sends some calls of {name} to {other}: repeat the command for it"),
-                            },
-                        );
+                        let Some(covered) = backend.destination.service().filter(|_| denies && split.is_of_owner && is_near) else {
+                            warnings.insert(format!("a route sends some calls of {name} to {other}: repeat the command for it"));
+                            continue;
+                        };
+                        warnings.insert(format!(
+                            "this also applies to the requests that a route sends from {name} to {other}"
+                        ));
+                        if let Some(pod) = proxies_of(state, covered).first() {
+                            let ports = sections(&[pod], backend.port).into_iter().map(|section| (*pod, section));
+                            warnings.extend(super::denial::of_open_ports(state, ports));
+                        }
                         continue;
                     };
                     let pods = proxies_of(state, release);

@@ -279,7 +279,9 @@ fn denial_warns_of_callers_without_a_sidecar_only_at_an_open_port() {
         ("backend", false),
     ] {
         let warnings = run(&mut mesh, format!("deny frontend {service}").trim()).unwrap().warnings;
-        let warns = warnings.iter().any(|warning| warning.contains("every caller without a sidecar"));
+        let warns = warnings
+            .iter()
+            .any(|warning| warning.contains("without a sidecar still gets into port 8000 of default.shop,"));
         assert_eq!(warns, is_open, "{service}: {warnings:?}");
     }
 }
