@@ -5,7 +5,8 @@ In:   a running demo, as chaos-tests/beside-demo.sh provides it. This test leave
 Out:  a line for each failure, then the totals. Exit 0 only if nothing failed.
 
 An operation passes if it succeeds at the global control plane or at a zone. A response must have a declared status, a declared media type,
-and only declared fields. An operation that declares a right must first deny the same request without a token. All others get no token.
+and only declared fields. Unless an operation is public, it must refuse the request without a token. One that declares a right must also
+deny it to a user without a role.
 """
 
 import contextlib
@@ -187,15 +188,15 @@ def rotate_ca(plane: Plane) -> None:
 
 
 def acknowledge(plane: Plane) -> None:
-    """Acknowledges the alarm about the offline zone `spare`. A reader without a token must not learn by whom."""
+    """Acknowledges the alarm about the offline zone `spare`. A reader then sees by whom."""
 
     def of_zone() -> Json:
         return next((one for one in plane.call("GET /alarms")["items"] if (one["topic"], one["zone"]) == ("Zone", "spare")), None)
 
     alarm, operation = until("the offline zone has an alarm", of_zone)["id"], "POST /alarms/{id}/_acknowledge"
     plane.call(operation, plane.example(operation), id=alarm)
-    if (shown := of_zone()["acknowledged"])["by"] or shown["comment"]:
-        failures.add(f"GET /alarms shows {shown} without a token")
+    if (shown := of_zone()["acknowledged"])["by"] != "mesh-system:admin":
+        failures.add(f"GET /alarms shows {shown} to a reader")
     plane.call("POST /alarms/{id}/_unacknowledge", id=alarm)
     silence = plane.call("POST /alarms/_silences", plane.example("POST /alarms/_silences"))
     plane.call("DELETE /alarms/_silences/{id}", id=silence["id"])

@@ -179,12 +179,22 @@ async fn acknowledgement_is_stored_without_a_receiver_and_survives_restart() {
         .iter()
         .find(|entry| entry["actor"] == "mesh-system:admin");
     assert_eq!(newest.unwrap()["changes"][0]["name"], "north", "an alarm is no change of the mesh");
+    assert_eq!(cluster.call_with(None, 1, "GET", "/alarms", None).await.unwrap().0, 401);
     cluster.kill(1);
+    let file = cluster.path("node1.yaml");
+    std::fs::write(
+        &file,
+        std::fs::read_to_string(&file).unwrap() + "login: { anonymous_reads: true }\n",
+    )
+    .unwrap();
     cluster.start_all().await;
     assert_eq!(
         of_zone(&cluster.get(1, "/alarms").await)["acknowledged"]["comment"],
         "ä".repeat(300)
     );
+    let (_, anonymous) = cluster.call_with(None, 1, "GET", "/alarms", None).await.unwrap();
+    let shown = &of_zone(&anonymous)["acknowledged"];
+    assert!(shown["at"].is_string() && shown["by"] == "" && shown["comment"] == "", "{shown}");
     send(&cluster, 1, "DELETE", "/zones/north", None).await;
     listed(&cluster, 1, "it is resolved", |list| of_zone(list)["state"] == "resolved").await;
     assert_eq!(status(&cluster, &path, json!({})).await, 409);

@@ -200,13 +200,18 @@ impl GlobalTestCluster {
 
     /// Sends a request to the REST API of node `n`, over TLS with the cluster's CA. Returns `None` if there is no response.
     pub async fn call(&self, n: u8, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
+        self.call_with(Some(&self.token(n)), n, method, path, body).await
+    }
+
+    /// As [`Self::call`], with another token or none.
+    pub async fn call_with(&self, token: Option<&str>, n: u8, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
         let stream = TcpStream::connect((self.ip(n), 5682)).await.ok()?;
         let config = tls::client_config(self.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
         let name = ServerName::from(std::net::IpAddr::from(self.ip(n)));
         let stream = TlsConnector::from(config).connect(name, stream).await.ok()?;
         let body = body.map(Value::to_string).unwrap_or_default();
-        let token = self.token(n);
-        let head = format!("authorization: Bearer {token}\r\ncontent-type: application/json\r\n");
+        let login = token.map(|token| format!("authorization: Bearer {token}\r\n"));
+        let head = login.unwrap_or_default() + "content-type: application/json\r\n";
         let (status, text) = exchange(stream, method, path, &head, &body).await?;
         Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
     }
