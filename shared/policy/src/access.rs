@@ -56,13 +56,8 @@ pub enum AcceptedCallers {
 
 impl AcceptedCallers {
     /// Returns what the inbound `section` of a proxy accepts. `matched` has the proxy's policies.
-    ///
-    /// A Pod's port without a Service is `Permissive` if all ports with a Service are, unless a policy sets its own mode.
-    pub fn at(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: &str, certificate: ProxyCertificate) -> Self {
-        let is_permissive = match permissive(matched, section) {
-            Some(own) => own,
-            None => is_unlisted(proxy, section) && are_services_permissive(matched, proxy),
-        };
+    pub fn at(matched: &ProxyPolicies, section: &str, certificate: ProxyCertificate) -> Self {
+        let is_permissive = permissive(matched, section) == Some(true);
         match certificate {
             ProxyCertificate::Present if is_permissive => Self::CertifiedOrPlainText,
             ProxyCertificate::Present => Self::Certified,
@@ -83,12 +78,26 @@ impl AcceptedCallers {
 }
 
 /// Whether the ports of a proxy that have no inbound accept connections. They do only while that cannot bypass the protection of an inbound.
+///
+/// A Pod with a certificate also needs a `Permissive` MeshTLS that names no section. A machine does not, as in Kuma: it would lose SSH.
 pub fn are_other_ports_open(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, certificate: ProxyCertificate) -> bool {
-    let is_open = |section: &String| AcceptedCallers::at(matched, proxy, section, certificate).include_plain_text();
+    let is_open = |section: &String| AcceptedCallers::at(matched, section, certificate).include_plain_text();
+    let is_meant = || !is_pod(&proxy.resource) || matched.tls_of_all_ports.for_all().and_then(is_permissive) == Some(true);
     match certificate {
-        ProxyCertificate::Present => are_services_permissive(matched, proxy),
+        ProxyCertificate::Present => are_services_permissive(matched, proxy) && is_meant(),
         ProxyCertificate::Missing | ProxyCertificate::NotUsed => matched.inbound.keys().all(is_open),
     }
+}
+
+/// Whether a guard of requests closes a Pod's port without a Service. Such a port cannot name its protocol, so the guard cannot run there.
+pub fn do_guards_close_unlisted(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: &str) -> bool {
+    permissive(matched, section) != Some(true) || !are_services_permissive(matched, proxy)
+}
+
+/// Whether an inbound accepts plain text in a zone of 0.7, but not here. That release opened a Pod's ports without a Service if all ports with
+/// one were `Permissive`.
+pub fn is_permissive_only_in_0_7(matched: &ProxyPolicies, proxy: &ParsedResource<Dataplane>, section: &str) -> bool {
+    permissive(matched, section).is_none() && is_unlisted(proxy, section) && are_services_permissive(matched, proxy)
 }
 
 fn rules<'a>(matched: &'a ProxyPolicies, section: &str, kind: Kind) -> Option<&'a InboundRules> {

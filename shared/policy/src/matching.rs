@@ -25,6 +25,9 @@ pub struct ProxyPolicies {
     /// The inbound rules, by section name and then by policy kind. Every inbound and listener has an entry. Each entry contains every
     /// policy kind that supports the `rules` field.
     pub inbound: BTreeMap<String, BTreeMap<Kind, Arc<InboundRules>>>,
+    /// The rules of each MeshTLS that names no section. They also apply to the ports that have no inbound.
+    #[serde(skip)]
+    pub tls_of_all_ports: Arc<InboundRules>,
     /// The outbound rules, by policy kind. Every kind that supports the `to` field has an entry. Within an entry, the key of a destination
     /// is the service's KRI with the port as its section, and the key of a route is the route policy's KRI.
     pub outbound: BTreeMap<Kind, Arc<OutboundResourceRules>>,
@@ -95,6 +98,7 @@ impl PolicyMatchingContext<'_> {
         let sections = inbounds.chain(net.listeners.iter().map(|l| l.section())).chain(of_gateway);
         let mut matched = ProxyPolicies {
             inbound: sections.map(|section| (section, BTreeMap::new())).collect(),
+            tls_of_all_ports: Arc::default(),
             outbound: BTreeMap::new(),
             proxy: BTreeMap::new(),
             gateway,
@@ -123,6 +127,10 @@ impl PolicyMatchingContext<'_> {
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();
                     rules.insert(kind, self.shared.inbound(kind, &about));
                 }
+            }
+            if kind == Kind::MeshTLS {
+                let about = selected.iter().map(|(policy, _)| *policy).filter(|(_, policy)| policy.includes(""));
+                matched.tls_of_all_ports = self.shared.inbound(kind, &Vec::from_iter(about));
             }
             if info.to {
                 let about: Vec<_> = selected.iter().map(|(policy, _)| *policy).collect();

@@ -57,12 +57,11 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
         ConnectionHandler::Tcp(tcp) => {
             let mut is_closed = false;
             if matches!(entrance, Entrance::Inbound(port) if builder.is_unlisted(port)) {
-                // Without a Service, a port cannot name its protocol. Under a guard, it takes no more calls than a port without an inbound.
                 is_closed = guards
                     .iter()
                     .any(|guard| !guard.as_ref().is_ok_and(|guard| guard.filters.is_empty()))
                     && inbound.chain.tls.is_some()
-                    && !access::are_other_ports_open(builder.matched, builder.dataplane, access::ProxyCertificate::Present);
+                    && access::do_guards_close_unlisted(builder.matched, builder.dataplane, section);
             } else {
                 for guard in guards {
                     is_closed |= closes_connections(builder, &title, guard);

@@ -78,7 +78,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
             return;
         }
     };
-    let accepts = AcceptedCallers::at(builder.matched, dataplane, &section, builder.security.certificate(builder.mesh));
+    let accepts = AcceptedCallers::at(builder.matched, &section, builder.security.certificate(builder.mesh));
     if accepts == AcceptedCallers::Nobody {
         builder.plan.warn(format!(
             "inbound {section} refuses every connection: a MeshTrafficPermission selects it, and the proxy has no certificate to check its callers"

@@ -236,23 +236,13 @@ impl Changes {
             return;
         };
         let kept = BTreeSet::from_iter(kept.iter().filter_map(|tls| Some(&facts.port_of(tls)?.port)));
-        let is_open = |port: &&NamespaceSurveyPort| port.is_open || port.follows.iter().any(|other| kept.contains(other));
-        let open = BTreeSet::from_iter(survey.ports.iter().filter(is_open).map(|port| &port.port));
         for port in &survey.ports {
             let name = port.port.to_string();
             let is_listed = |lines: &BTreeSet<String>| lines.iter().any(|line| line.starts_with(&format!("{name}:")));
-            // Source: `takes_plain_text` in `zone-cp/envoy/src/policy/mesh_tls.rs`.
-            let is_pod_open = !port.service_ports.is_empty() && port.service_ports.iter().all(|other| open.contains(other));
-            if is_pod_open {
-                let workload = format!("{}.{namespace} in {zone}", port.workload);
-                self.open
-                    .insert(format!("{workload}: its ports without a Service, because all others are open"));
-            }
             match port.follows.iter().find(|other| kept.contains(other)) {
                 _ if is_listed(&self.open) => {}
                 Some(other) => drop(self.open.insert(format!("{name}: as {other}"))),
                 None if port.is_open => drop(self.open.insert(format!("{name}: by a MeshTLS of yours"))),
-                None if is_pod_open => drop(self.open.insert(format!("{name}: it has no Service"))),
                 None if is_listed(&self.allowed) => {}
                 None if port.is_allowed => {
                     let other = port.follows.iter().find(|other| **other != port.port);

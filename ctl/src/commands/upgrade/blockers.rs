@@ -123,7 +123,7 @@ impl UpgradeBlockers {
             ..
         } in &self.closing_ports
         {
-            out += &hanging("  - ", &format!("In mesh {mesh}, {port} will refuse every connection. {reason}:"));
+            out += &hanging("  - ", &format!("In mesh {mesh}, {port} will refuse connections. {reason}:"));
             out += &format!("      {}\n", line(command));
         }
         out.extend(self.others.iter().map(|text| hanging("  - ", text)));

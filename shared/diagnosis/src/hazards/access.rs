@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{Kind, Resource, labels::is_stand_in};
 use ursa_policy::{
-    DestinationIndex, MergedRuleCache, ParsedPolicy, PolicyIndex, PolicyMatchingContext, ShadowPolicyMode,
+    DestinationIndex, MergedRuleCache, ParsedPolicy, PolicyIndex, PolicyMatchingContext, ProxyPolicies, ShadowPolicyMode,
     access::{AcceptedCallers, ProxyCertificate},
     identity,
 };
@@ -34,19 +34,18 @@ impl AccessPolicies {
         }
     }
 
-    fn accepts(&self, port: &Port<'_>, certificate: ProxyCertificate) -> AcceptedCallers {
+    pub(super) fn matched(&self, port: &Port<'_>) -> ProxyPolicies {
         let mesh = PolicyMatchingContext {
             name: port.proxy.resource.mesh(),
             policies: &self.policies,
             destinations: &DestinationIndex::default(),
             shared: &self.merged,
         };
-        AcceptedCallers::at(
-            &mesh.matched(port.proxy, ShadowPolicyMode::Ignored),
-            port.proxy,
-            &port.section,
-            certificate,
-        )
+        mesh.matched(port.proxy, ShadowPolicyMode::Ignored)
+    }
+
+    fn accepts(&self, port: &Port<'_>, certificate: ProxyCertificate) -> AcceptedCallers {
+        AcceptedCallers::at(&self.matched(port), &port.section, certificate)
     }
 
     /// Whether an inbound accepts plain text even with a certificate.

@@ -11,12 +11,14 @@ use ursa_model::{
     hash::hashed,
     labels::{DISPLAY_NAME, K8S_NAMESPACE, ORIGIN, WORKLOAD, ZONE},
 };
-use ursa_policy::ParsedPolicy;
+use ursa_policy::{ParsedPolicy, access::is_permissive_only_in_0_7};
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
 use super::{
-    MeshCheckCache, authorization,
-    identities::issuer,
+    MeshCheckCache,
+    access::AccessPolicies,
+    authorization,
+    identities::{has_identity, issuer},
     ports::{self, Port},
     survey::{Proxy, namespace},
 };
@@ -37,7 +39,7 @@ pub const READ_KINDS: [Kind; 11] = [
     Kind::MeshJWT,
 ];
 
-/// A port that will refuse every connection. The proxies of one workload share it.
+/// A port that will refuse connections. The proxies of one workload share it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ClosingPort {
     pub mesh: String,
@@ -70,6 +72,7 @@ pub fn closing_ports(catalog: &ResourceCatalog) -> BTreeSet<ClosingPort> {
         let survey = MeshCheckCache::new(catalog, mesh.name());
         found.extend(behind_open_guards(&survey));
         found.extend(without_certificate(&survey));
+        found.extend(without_service(&survey));
     }
     found
 }
@@ -128,11 +131,27 @@ fn without_certificate(survey: &MeshCheckCache) -> Vec<ClosingPort> {
     };
     let reason =
         "A permission selects it, and its proxy has no certificate. Let a MeshIdentity issue one, or else go on letting everybody in";
-    let closing = |port: &Port<'_>| {
-        let (_, command) = policy_for(port, survey, (Kind::MeshTLS, "plain-text"), &json!({"mode": "Permissive"}))?;
-        Some(ClosingPort::new(port, survey, reason.to_owned(), command))
-    };
-    survey.closed_ports(lacks_certificate).iter().filter_map(closing).collect()
+    let closed = survey.closed_ports(lacks_certificate);
+    closed.iter().filter_map(|port| needing_plain_text(port, survey, reason)).collect()
+}
+
+/// Returns the Pods' ports without a Service that accept plain text only because all their other ports do.
+fn without_service(survey: &MeshCheckCache) -> Vec<ClosingPort> {
+    let modes = AccessPolicies::new(survey, &[Kind::MeshTLS], None);
+    let certified = survey.proxies().iter().filter(|proxy| has_identity(survey.identities(), proxy));
+    let inbounds = certified.filter_map(Proxy::parsed).flat_map(Port::inbounds);
+    let reason = "It has no Service, and accepts callers without a sidecar only because the Pod's other ports do. If it has no such caller, \
+        run the command with `Strict`. To keep the port open, as for a Prometheus without a sidecar";
+    inbounds
+        .filter(|(port, inbound)| inbound.is_ignored() && is_permissive_only_in_0_7(&modes.matched(port), port.proxy, &port.section))
+        .filter_map(|(port, _)| needing_plain_text(&port, survey, reason))
+        .collect()
+}
+
+/// Describes a port that a `Permissive` MeshTLS keeps open.
+fn needing_plain_text(port: &Port<'_>, survey: &MeshCheckCache, reason: &str) -> Option<ClosingPort> {
+    let (_, command) = policy_for(port, survey, (Kind::MeshTLS, "plain-text"), &json!({"mode": "Permissive"}))?;
+    Some(ClosingPort::new(port, survey, reason.to_owned(), command))
 }
 
 /// Returns the labels that select the workload of a port, or else its proxy.

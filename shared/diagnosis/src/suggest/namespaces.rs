@@ -45,8 +45,6 @@ pub struct NamespaceSurveyPort {
     pub workload: String,
     /// The ports of Services whose policies apply here too. They have the same target, or this port is of their next release.
     pub follows: Vec<CalledServicePort>,
-    /// The ports of all Services in front of the workload. If they are all open, so are its ports without a Service.
-    pub service_ports: Vec<CalledServicePort>,
     /// Whether a suggested permission, or one that stays after `ursactl lock`, allows a caller.
     pub is_allowed: bool,
     /// Whether a user's own MeshTLS lets callers without a sidecar in.
@@ -161,27 +159,19 @@ impl Survey<'_> {
         section: &str,
         services: &[(CalledServicePort, u32, EnforcementPoint)],
     ) -> NamespaceSurveyPort {
-        let served = proxy.spec.networking.inbound.iter().filter(|inbound| !inbound.is_ignored());
-        let served = Vec::from_iter(served.map(|inbound| inbound.section()));
-        let selecting = |sections: &[String]| {
-            let found = services
-                .iter()
-                .filter(|(.., point)| sections.iter().any(|section| point.selects(proxy, section)));
-            found.map(|(name, ..)| name.clone()).collect()
-        };
+        let selecting = services.iter().filter(|(.., point)| point.selects(proxy, section));
         let matched = self.state.matched(proxy);
         let lasts = |kind: Kind, policy: &str| !self.temporary.contains(&(kind, policy));
         let permissions = PermissionLists::at(&matched, section);
         NamespaceSurveyPort {
             workload: proxy.resource.reported_workload().to_owned(),
-            follows: selecting(&[section.to_owned()]),
-            service_ports: selecting(&served),
+            follows: selecting.map(|(name, ..)| name.clone()).collect(),
             is_allowed: self.suggested.iter().any(|point| point.selects(proxy, section))
                 || permissions
                     .allowances()
                     .any(|(policy, _)| lasts(Kind::MeshTrafficPermission, &policy.name)),
             is_open: access::is_permissive_by(&matched, section, |rule| lasts(Kind::MeshTLS, &rule.origin.policy.name)),
-            is_strict: !AcceptedCallers::at(&matched, proxy, section, ProxyCertificate::Present).include_plain_text(),
+            is_strict: !AcceptedCallers::at(&matched, section, ProxyCertificate::Present).include_plain_text(),
             ..NamespaceSurveyPort::default()
         }
     }

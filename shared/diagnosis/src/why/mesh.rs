@@ -136,7 +136,7 @@ impl<'a> MeshDiagnosisState<'a> {
                 ProxyCertificate::absent(identity::are_used(!self.identities.is_empty(), &trusts))
             }
         };
-        AcceptedCallers::at(&self.matched(proxy), proxy, section, certificate)
+        AcceptedCallers::at(&self.matched(proxy), section, certificate)
     }
 
     /// Returns a proxy that makes the calls of an edge, and the port that it calls.

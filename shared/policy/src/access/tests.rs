@@ -40,12 +40,52 @@ fn port_without_a_certificate_refuses_only_if_a_permission_restricts_its_callers
         (vec![&allow, &permissive], [CertifiedOrPlainText, PlainText, PlainText]),
     ] {
         let matched = matched(&policies.into_iter().cloned().collect());
-        let accepts = |section, certificate| AcceptedCallers::at(&matched, &frontend(), section, certificate);
+        let accepts = |section, certificate| AcceptedCallers::at(&matched, section, certificate);
         assert_eq!([Present, Missing, NotUsed].map(|state| accepts("http", state)), expected);
         assert_eq!([Present, Missing].map(|state| accepts("9090", state)), [Certified, PlainText]);
         assert_eq!(are_other_ports_open(&matched, &frontend(), Missing), expected[1] == PlainText);
         assert!(!are_other_ports_open(&matched, &frontend(), Present));
     }
+}
+
+#[test]
+fn permissive_port_opens_no_other_port_of_a_pod() {
+    let inbounds = json!([{"port": 8080, "name": "http"}, {"port": 9100, "name": "metrics", "state": "Ignored"}]);
+    let networking = json!({"address": "192.0.2.1", "inbound": inbounds});
+    let pod = dataplane(&[("kuma.io/managed-by", "k8s-controller")], networking.clone());
+    let open = |section| at(section, Kind::MeshTLS, &json!({"mode": "Permissive"}));
+    let matched = |sections: &[&'static str], proxy| {
+        let policies = sections.iter().map(|section| open(section)).collect();
+        match_proxy(&policies, &DestinationIndex::default(), proxy, MESH)
+    };
+    // The expected values are for `http`, for `metrics`, and for the ports that the Pod does not declare.
+    for (sections, expected) in [
+        (&[][..], [false, false, false]),
+        (&["http"], [true, false, false]),
+        (&["metrics"], [false, true, false]),
+        (&["http", "metrics"], [true, true, false]),
+        (&[""], [true, true, true]),
+    ] {
+        let matched = matched(sections, &pod);
+        let [http, metrics] = ["http", "metrics"].map(|section| AcceptedCallers::at(&matched, section, Present).include_plain_text());
+        assert_eq!(
+            [http, metrics, are_other_ports_open(&matched, &pod, Present)],
+            expected,
+            "{sections:?}"
+        );
+        assert_eq!(
+            do_guards_close_unlisted(&matched, &pod, "metrics"),
+            !(http && metrics),
+            "{sections:?}"
+        );
+        assert_eq!(
+            is_permissive_only_in_0_7(&matched, &pod, "metrics"),
+            sections == ["http"],
+            "{sections:?}"
+        );
+    }
+    let machine = dataplane(&[], networking);
+    assert!(are_other_ports_open(&matched(&["http", "metrics"], &machine), &machine, Present));
 }
 
 #[test]

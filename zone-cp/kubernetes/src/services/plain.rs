@@ -79,7 +79,7 @@ impl Rules {
             ProxyCertificate::NotUsed
         };
         let inbounds = proxy.spec.networking.inbound.iter();
-        let open = inbounds.filter(|inbound| AcceptedCallers::at(&matched, proxy, &inbound.section(), certificate).include_plain_text());
+        let open = inbounds.filter(|inbound| AcceptedCallers::at(&matched, &inbound.section(), certificate).include_plain_text());
         open.map(|inbound| inbound.port).collect()
     }
 }

@@ -156,32 +156,20 @@ fn lock_names_every_port_and_every_idle_workload() {
     case.inventory.workloads = [("invoices".to_owned(), "cronjob/invoices".to_owned())].into();
     case.outside = vec![port(SHOP, "store")];
     case.ports[1].is_allowed = true;
-    for (name, follows, service_ports) in [
-        ("alias", &["store"][..], &[][..]),
-        ("green", &["orders"], &[]),
-        ("metrics", &[], &["store", "alias"]),
-        ("debug", &[], &["store", "hook"]),
-    ] {
+    for (name, follows) in [("alias", &["store"][..]), ("green", &["orders"]), ("metrics", &[])] {
         case.ports.push(NamespaceSurveyPort {
             follows: follows.iter().map(|name| callee(name)).collect(),
-            service_ports: service_ports.iter().map(|name| callee(name)).collect(),
             is_allowed: name == "green",
             ..surveyed(name)
         });
     }
     let changes = case.lock();
-    let open = [
-        "alias:web: as store:web",
-        "metrics.shop in east: its ports without a Service, because all others are open",
-        "metrics:web: it has no Service",
-        "store:web: calls",
-    ];
-    assert_eq!(lines(&changes.open), open);
+    assert_eq!(lines(&changes.open), ["alias:web: as store:web", "store:web: calls"]);
     assert_eq!(
         lines(&changes.allowed),
         ["green:web: as orders:web", "orders:web: only callers with a permission"]
     );
-    assert_eq!(lines(&changes.closed), ["debug:web", "hook:web"]);
+    assert_eq!(lines(&changes.closed), ["hook:web", "metrics:web"]);
     let idle = ["invoices.shop in east (cronjob/invoices)", "worker.shop in east (worker)"];
     assert_eq!(lines(&changes.idle), idle);
 }

@@ -130,6 +130,34 @@ fn port_without_a_certificate_stops_the_upgrade_until_its_command_is_run() {
 }
 
 #[test]
+fn port_that_only_its_neighbours_have_opened_stops_the_upgrade_until_it_has_a_mode() {
+    for mode in ["Permissive", "Strict"] {
+        let mut mesh = mesh(&[]);
+        let labels = plain(&[
+            ("kuma.io/managed-by", "k8s-controller"),
+            ("kuma.io/workload", "shop"),
+            ("kuma.io/zone", "west"),
+        ]);
+        let inbounds = json!([{"port": 8080, "name": "web"}, {"port": 9100, "name": "metrics", "state": "Ignored"}]);
+        mesh.store(
+            Kind::Dataplane,
+            "shop",
+            labels,
+            json!({"networking": {"address": "10.0.0.9", "inbound": inbounds}}),
+        );
+        assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
+        let target = json!({"kind": "Dataplane", "sectionName": "web"});
+        let outside = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
+        mesh.store(Kind::MeshTLS, "outside", Labels::new(), outside);
+        let [port] = Vec::from_iter(closing_ports(&mesh.catalog())).try_into().unwrap();
+        assert!(port.port.starts_with("port 9100 "), "{port:?}");
+        let offered: Value = serde_json::from_str(port.command.replace("Permissive", mode).split('\'').nth(1).unwrap()).unwrap();
+        mesh.store(Kind::MeshTLS, "offered", Labels::new(), offered["spec"].clone());
+        assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
+    }
+}
+
+#[test]
 fn permission_that_closes_a_port_without_a_certificate_gets_a_warning() {
     let mut mesh = mesh(&[]);
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
