@@ -445,6 +445,8 @@ impl ResourceSpec for MeshJwt {
                 out.add(field, reason);
             } else if provider.required_audiences().iter().any(|audience| audience == ANY_AUDIENCE) {
                 out.add(field, "must have either '*' or names");
+            } else if provider.audiences.iter().any(String::is_empty) {
+                out.add(field, "has an empty name");
             }
         }
     }
@@ -485,6 +487,7 @@ mod tests {
             (None, true, vec![]),
             (Some(vec![]), true, vec![]),
             (Some(vec!["shop", "*"]), true, vec!["shop", "*"]),
+            (Some(vec![""]), true, vec![""]),
             (Some(vec!["shop"]), false, vec!["shop"]),
             (Some(vec!["*"]), false, vec![]),
         ] {
