@@ -241,6 +241,9 @@ fn by_address<'a>(
             listed(ports.iter().map(String::as_str))
         };
         let at = port.map_or_else(|| address.to_string(), |port| format!("{address}:{port}"));
+        if let Some(finding) = of_instance(state, address, port, &at) {
+            return (None, finding);
+        }
         if is_pod(caller) {
             let message = format!("{at} is no Service or Pod of the mesh, so Ursa cannot follow the call");
             return (
@@ -272,6 +275,26 @@ fn by_address<'a>(
         is_pod: false,
     };
     (Some(found), CallFinding::ok(CallStep::Name, message))
+}
+
+/// Explains a call to the inbound of a machine at its own address, which is plain text. Returns `None` if no instance has that address.
+fn of_instance(state: &MeshDiagnosisState<'_>, address: IpAddr, port: Option<&str>, at: &str) -> Option<CallFinding> {
+    let machines = state.proxies.iter().filter(|proxy| !is_pod(proxy) && !address.is_loopback());
+    let there = machines.filter(|proxy| proxy.spec.networking.address.parse() == Ok(address));
+    let mut inbounds = there.flat_map(|proxy| proxy.spec.networking.inbound.iter().map(move |inbound| (proxy, inbound)));
+    let (proxy, inbound) = inbounds.find(|(_, inbound)| port == Some(&inbound.port.to_string()))?;
+    let it = format!(
+        "{at} is an inbound of {}. A call to its address is plain text",
+        proxy.resource.display_name()
+    );
+    Some(match state.accepts(proxy, &inbound.section()).include_plain_text() {
+        true => CallFinding::unknown(
+            CallStep::Name,
+            format!("{it}, which it accepts, whoever calls"),
+            "`ursactl why outside SERVICE` checks such a call",
+        ),
+        false => CallFinding::failed(CallStep::Name, format!("{it}, which it refuses"), "Call the service by its name"),
+    })
 }
 
 /// The hostname generators: first the stored ones, then the defaults, which apply even if none is stored.

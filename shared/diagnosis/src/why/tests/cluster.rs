@@ -97,3 +97,30 @@ fn pod_is_found_by_either_address() {
         );
     }
 }
+
+#[test]
+fn call_to_the_address_of_a_machine_is_plain_text() {
+    let mut mesh = Mesh::new();
+    mesh.proxy(
+        "books",
+        labels("east", &[]),
+        json!({"address": "10.0.0.9", "inbound": [{"port": 80}]}),
+    );
+    let name = |mesh: &Mesh| step(&mesh.why("frontend", "10.0.0.9:80"), CallStep::Name).clone();
+    assert!(
+        name(&mesh).has_failed() && name(&mesh).message.ends_with("which it refuses"),
+        "{:?}",
+        name(&mesh)
+    );
+    mesh.store(
+        Kind::MeshTLS,
+        "open",
+        Labels::new(),
+        json!({"rules": [{"default": {"mode": "Permissive"}}]}),
+    );
+    assert!(
+        !name(&mesh).has_failed() && name(&mesh).message.contains("which it accepts"),
+        "{:?}",
+        name(&mesh)
+    );
+}
