@@ -5,7 +5,7 @@ use ursa_proto::discovery::ErrorDetail;
 use ursa_zone_world::phase;
 
 use super::*;
-use crate::common::backend;
+use crate::common::{backend, put};
 
 /// A proxy whose Envoy the test plays.
 struct Proxy<'a> {
@@ -128,5 +128,48 @@ async fn nacking_egress_is_withheld_beside_a_good_one_unlike_a_sidecar() {
         let stored = view.list(Kind::Dataplane).find(|dataplane| dataplane.name() == name).unwrap();
         zone.store.put(vec![phase::drain(stored, None).unwrap()]);
         bad.answer_until(true, "true-true").await;
+    }
+}
+
+#[tokio::test]
+async fn callers_begin_with_tls_only_when_the_running_instance_has_accepted_it() {
+    let zone = TestZone::start().await;
+    let first = first_request("default.dp-1", Some(&backend("dp-1")));
+    let (requests, mut responses) = zone.stream(Some(&zone.token_for("dp-1", "backend")), first).await;
+    take_all(&requests, &mut responses).await;
+    zone.wait("a ready Dataplane", |view| is_ready(view, "dp-1")).await;
+
+    let began = tokio::time::Instant::now();
+    let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
+        "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}});
+    zone.store.put(vec![put(Kind::MeshIdentity, MESH, "identity", &[], identity)]);
+    let mut worlds = zone.worlds.clone();
+    let issued = wait::within("a certificate", worlds.wait_for(|world| !world.svids.is_empty()));
+    drop(issued.await.unwrap());
+    // Once a later proxy has its service, the zone has judged the first service again.
+    let _later = Proxy::connect(
+        &zone,
+        "dp-2",
+        "later",
+        &json!({"address": "127.0.2.11", "inbound": [{"port": 8080}]}),
+    )
+    .await;
+    zone.wait("the later service", |view| view.list(Kind::MeshService).count() == 2)
+        .await;
+    let takes_tls = |view: &StoreView| {
+        let service = view.list(Kind::MeshService).find(|service| service.name() == "backend");
+        service.unwrap().status.as_ref().unwrap()["tls"]["status"] == "Ready"
+    };
+    // The zone waits for a silent proxy for ten seconds.
+    assert!(!takes_tls(&zone.store.view()) || began.elapsed().as_secs() >= 10);
+
+    let accept = async {
+        while let Some(response) = responses.message().await.unwrap() {
+            requests.send(ack(&response)).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = accept => panic!("the stream has ended"),
+        () = zone.wait("TLS", takes_tls) => {}
     }
 }
