@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, ResourceOrigin,
     hash::hashed,
-    labels::{DISPLAY_NAME, K8S_NAMESPACE, ORIGIN, WORKLOAD, ZONE},
+    labels::{DISPLAY_NAME, K8S_NAMESPACE, ORIGIN, WORKLOAD, WORKLOAD_NAME, ZONE},
 };
 use ursa_policy::{ParsedPolicy, access::is_permissive_only_in_0_7};
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
@@ -154,11 +154,11 @@ fn needing_plain_text(port: &Port<'_>, survey: &MeshCheckCache, reason: &str) ->
     Some(ClosingPort::new(port, survey, reason.to_owned(), command))
 }
 
-/// Returns the labels that select the workload of a port, or else its proxy.
+/// Returns the labels that select the workload of a port, or else its proxy. A Pod shares its [`WORKLOAD`] with all Pods of its ServiceAccount.
 fn selector(port: &Port<'_>) -> Labels {
     let proxy = &port.proxy.resource;
     let name = if proxy.label(WORKLOAD).is_some() { WORKLOAD } else { DISPLAY_NAME };
-    let labels = [name, K8S_NAMESPACE, ZONE].into_iter();
+    let labels = [name, WORKLOAD_NAME, K8S_NAMESPACE, ZONE].into_iter();
     labels
         .filter_map(|key| Some((key.to_owned(), proxy.label(key)?.to_owned())))
         .collect()

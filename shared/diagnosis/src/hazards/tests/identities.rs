@@ -135,7 +135,8 @@ fn port_that_only_its_neighbours_have_opened_stops_the_upgrade_until_it_has_a_mo
         let mut mesh = mesh(&[]);
         let labels = plain(&[
             ("kuma.io/managed-by", "k8s-controller"),
-            ("kuma.io/workload", "shop"),
+            ("kuma.io/workload", "default"),
+            ("ursa.io/workload-name", "shop"),
             ("kuma.io/zone", "west"),
         ]);
         let inbounds = json!([{"port": 8080, "name": "web"}, {"port": 9100, "name": "metrics", "state": "Ignored"}]);
@@ -152,6 +153,10 @@ fn port_that_only_its_neighbours_have_opened_stops_the_upgrade_until_it_has_a_mo
         let [port] = Vec::from_iter(closing_ports(&mesh.catalog())).try_into().unwrap();
         assert!(port.port.starts_with("port 9100 "), "{port:?}");
         let offered: Value = serde_json::from_str(port.command.replace("Permissive", mode).split('\'').nth(1).unwrap()).unwrap();
+        assert_eq!(
+            offered["spec"]["targetRef"]["labels"]["ursa.io/workload-name"], "shop",
+            "it opens no other workload"
+        );
         mesh.store(Kind::MeshTLS, "offered", Labels::new(), offered["spec"].clone());
         assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
     }
