@@ -1,6 +1,6 @@
 //! `ursactl apply --prune` with a real global control plane and a zone.
 use serde_json::{Value, json};
-use ursa_harness::clouds::proxies::resource;
+use ursa_harness::clouds::proxies::{identity, resource};
 use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait;
 
@@ -21,6 +21,8 @@ async fn prune_lifts_a_denial_only_on_request_and_warns() {
         return;
     };
     clouds.start_global(port::KDS).await.unwrap();
+    // A mesh without identities refuses the denial of a caller.
+    clouds.node(1).unwrap().put(identity()).await.unwrap();
     let run = async |command: &str| clouds.ursactl_with_notes(&Vec::from_iter(command.split(' '))).await.unwrap();
     let folder = clouds.paths.data.join("git");
     std::fs::create_dir(&folder).unwrap();

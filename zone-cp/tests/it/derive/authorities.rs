@@ -254,7 +254,7 @@ fn upgrade_alone_does_not_activate_a_stored_spire_identity() {
     z.apply(stored("1s"));
     assert_eq!(z.settle(Timestamp(1)), 0);
     assert!(
-        z.problems[0].contains("go on as before") && z.problems[0].contains("change its spec"),
+        z.problems[0].contains("is not used yet") && z.problems[0].contains("change its spec"),
         "{:?}",
         z.problems
     );

@@ -184,7 +184,7 @@ async fn ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
         "{}",
         bed.status()
     );
-    assert!(bed.zone.problems[0].contains("its proxies go on as before"));
+    assert!(bed.zone.problems[0].contains("is not used yet"));
 
     bed.signer.is_sealed.store(false, SeqCst);
     bed.ask(0).await;

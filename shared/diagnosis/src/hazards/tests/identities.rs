@@ -140,12 +140,7 @@ fn port_that_only_its_neighbours_have_opened_stops_the_upgrade_until_it_has_a_mo
             ("kuma.io/zone", "west"),
         ]);
         let inbounds = json!([{"port": 8080, "name": "web"}, {"port": 9100, "name": "metrics", "state": "Ignored"}]);
-        mesh.store(
-            Kind::Dataplane,
-            "shop",
-            labels,
-            json!({"networking": {"address": "10.0.0.9", "inbound": inbounds}}),
-        );
+        mesh.proxy("shop", labels, json!({"address": "10.0.0.9", "inbound": inbounds}));
         assert_eq!(closing_ports(&mesh.catalog()).len(), 0);
         let target = json!({"kind": "Dataplane", "sectionName": "web"});
         let outside = json!({"targetRef": target, "rules": [{"default": {"mode": "Permissive"}}]});
