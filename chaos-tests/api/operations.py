@@ -106,6 +106,9 @@ class Plane:
                 failures.add(f"{what}: status {status} without a role")
             self.validate(f"the denial of {what}", responses["default"]["content"], json.loads(data))
             status, media, data = self.send(method, url, body, self.token)
+            # A rollout, a drain or a rotation may take a step between the request's read and its write. The answer then asks for a repeat.
+            while status == 409 and b"has just taken a step" in data:
+                status, media, data = self.send(method, url, body, self.token)
         content = responses.get(str(status), {}).get("content", {})
         if media not in content:
             failures.add(f"{what}: status {status} with {media} is not declared: {data[:500]!r}")
