@@ -13,6 +13,7 @@ import os
 import re
 import socket
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable, Iterable
@@ -26,6 +27,7 @@ from hosts import WORK, say, shell, start, wait, wait_for
 HERE = Path(__file__).resolve().parent
 GUIDE = HERE.parents[2] / "docs/guides/migrate-from-kuma.md"
 ZONES = ["east", "west"]
+SWITCHING = {zone: threading.Lock() for zone in ZONES}
 # The zone of each machine, its HTTP service and its TCP service, and its other tags.
 MACHINES = {
     "web-1": ("east", ["web"], {"team": "shop"}),
@@ -184,14 +186,16 @@ def reached(state: str) -> None:
 
 def move(machine: str, unit: str = "ursa-sidecar") -> None:
     zone = MACHINES[machine][0]
-    guide("migrate withdraw", machine)
-    shell(f"install -m 600 -o kuma-dp ursa/dataplanes/{zone}/default/{machine}.yaml {machine}.token {machine}")
-    shell(f"install -m 600 -o kuma-dp {zone}/data/tls/ca.crt {machine}/zone-ca.crt")
     own = [caller for caller in callers if machine in [caller.host, caller.target]]
-    for caller in own:
-        caller.judge(False)
-    guide(f"enable --now {unit}", machine)
-    guide("migrate status --context east", machine)
+    # `migrate status` fails while another machine of the zone is withdrawn.
+    with SWITCHING[zone]:
+        guide("migrate withdraw", machine)
+        shell(f"install -m 600 -o kuma-dp ursa/dataplanes/{zone}/default/{machine}.yaml {machine}.token {machine}")
+        shell(f"install -m 600 -o kuma-dp {zone}/data/tls/ca.crt {machine}/zone-ca.crt")
+        for caller in own:
+            caller.judge(False)
+        guide(f"enable --now {unit}", machine)
+        guide("migrate status --context east", machine)
     if unit == "ursa-sidecar":
         wait_for(f"test -s {machine}/{unit}/stored-config")
     for caller in own:
