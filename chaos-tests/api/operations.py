@@ -107,7 +107,8 @@ class Plane:
             self.validate(f"the denial of {what}", responses["default"]["content"], json.loads(data))
             status, media, data = self.send(method, url, body, self.token)
             # A rollout, a drain or a rotation may take a step between the request's read and its write. The answer then asks for a repeat.
-            while status == 409 and b"has just taken a step" in data:
+            deadline = time.monotonic() + PATIENCE
+            while status == 409 and b"has just taken a step" in data and time.monotonic() < deadline:
                 status, media, data = self.send(method, url, body, self.token)
         content = responses.get(str(status), {}).get("content", {})
         if media not in content:
