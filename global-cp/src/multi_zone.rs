@@ -184,7 +184,7 @@ async fn store(plane: &ControlPlane) {
 mod tests {
     use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
     use serde_json::Value;
-    use ursa_model::service_labels::EXPORT_PART;
+    use ursa_model::service_labels::EXPORT;
     use ursa_state::StoreState;
 
     use super::*;
@@ -221,7 +221,7 @@ mod tests {
                 unreachable!()
             };
             let export = URL_SAFE_NO_PAD.encode(json!({"created": format!("{year}-01-01T00:00:00Z")}).to_string());
-            put.labels.insert(format!("{EXPORT_PART}0"), format!("x{export}x"));
+            put.labels.insert(format!("{}0", EXPORT.prefix), format!("x{export}x"));
             WriteOp::Put(put)
         };
         let view = StoreState::default().view().preview(vec![exported("a", 2027, "tcp")]).unwrap().0;

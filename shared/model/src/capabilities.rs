@@ -153,8 +153,9 @@ pub fn unknown_to(release: UrsaRelease) -> impl Iterator<Item = &'static Release
 
 /// Returns the form in which a zone of this release gets a policy. Pass [`UrsaRelease::KUMA`] for Kuma.
 pub fn fallback(release: UrsaRelease, kind: Kind, spec: &Value) -> OldZonePolicyFallback {
-    let is_ignored =
-        |one: &ReleaseCapability| one.kind == kind && matches!(one.part, CapabilityScope::Field(..)) && one.is_used(&Labels::new(), spec);
+    // A zone that ignores `workload` treats the entry as it treats a certificate that names none. Dropping the entry would cut its caller off.
+    let has_stricter_form = |part| matches!(part, CapabilityScope::Field(path, _) if !path.ends_with(".workload"));
+    let is_ignored = |one: &ReleaseCapability| one.kind == kind && has_stricter_form(one.part) && one.is_used(&Labels::new(), spec);
     match unknown_to(release).any(is_ignored) {
         true => request_rules::fallback(kind, spec),
         false => OldZonePolicyFallback::Unchanged,

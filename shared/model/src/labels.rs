@@ -8,6 +8,7 @@ use crate::{
     validate::FieldViolations,
 };
 
+pub mod packed;
 pub mod table;
 
 /// Labels of a resource.
@@ -19,6 +20,8 @@ pub const ORIGIN: &str = "kuma.io/origin";
 pub const ZONE: &str = "kuma.io/zone";
 pub const ENV: &str = "kuma.io/env";
 pub const WORKLOAD: &str = "kuma.io/workload";
+/// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
+pub const UNLOCKED: &str = "ursa.io/unlocked";
 /// The label with the name that reports give to a Pod, such as that of its Deployment. [`WORKLOAD`] has its ServiceAccount.
 pub const WORKLOAD_NAME: &str = "ursa.io/workload-name";
 pub const POLICY_ROLE: &str = "kuma.io/policy-role";

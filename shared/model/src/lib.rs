@@ -6,6 +6,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+pub mod application;
 pub mod capabilities;
 pub mod drain;
 pub mod duration;
@@ -35,6 +36,7 @@ pub mod request_rules;
 pub mod resource;
 pub mod role;
 pub mod schema;
+pub mod scrapes;
 pub mod service_labels;
 pub mod share;
 pub mod sni;

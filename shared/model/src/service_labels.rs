@@ -2,11 +2,10 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 
 pub use crate::labels::{MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
-use crate::{Labels, Resource, Timestamp, duration::GoDuration, hash::hashed, labels};
+use crate::{Labels, Resource, Timestamp, duration::GoDuration, hash::hashed, labels, labels::packed::PackedLabels};
 
 /// The label that makes a service multi-zone, if it is `true`. Calls then fail over to the services with the same name and namespace in other zones.
 pub const MULTI_ZONE: &str = "ursa.io/multi-zone";
@@ -30,6 +29,10 @@ pub const TERMINATING: &str = "terminating";
 pub const ENDPOINT_OF: &str = "ursa.io/endpoint-of";
 /// The prefix of the labels that [`behind`] returns.
 const BEHIND: &str = "service.ursa.io/";
+/// The prefix of the labels that [`port_behind`] returns.
+const PORT_BEHIND: &str = "service-port.ursa.io/";
+/// The prefix of the labels that hold the annotated scrapes of a Pod.
+pub(crate) const SCRAPE_PART: &str = "scrape.ursa.io/part-";
 /// The label of a Dataplane with its Pod's address in the second IP family. [`address_value`] gives its value.
 pub const SECOND_ADDRESS: &str = "ursa.io/second-address";
 /// The prefix of the labels that name the inbounds whose connections bypass a Pod's sidecar. The port follows it.
@@ -38,10 +41,11 @@ pub const EXCLUDED_PORT: &str = "ursa.io/excluded-port-";
 pub const OF_DATAPLANE: [&str; 3] = [MULTI_ZONE, MULTI_ZONE_NAMESPACE, SLOW_START];
 /// The topology labels of a Kubernetes node, from the narrowest (host) to the widest (availability zone).
 pub const TOPOLOGY: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
-/// Name prefix of the labels that hold an encoded ServiceExport (`zone-cp/kubernetes/src/export.rs`). The part's number follows it.
-pub const EXPORT_PART: &str = "export.ursa.io/part-";
-/// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
-pub const MAX_EXPORT_PARTS: usize = 100;
+/// The labels that hold a ServiceExport (`zone-cp/kubernetes/src/export.rs`): 4,500 bytes of JSON, or about 80 ports.
+pub const EXPORT: PackedLabels = PackedLabels {
+    prefix: "export.ursa.io/part-",
+    max_parts: 100,
+};
 
 const LONGEST_SLOW_START: Duration = Duration::from_secs(3600);
 /// The number of characters of a DNS label that remain for the name when a hash suffix is added.
@@ -91,12 +95,6 @@ impl<'a> MultiZoneServiceKey<'a> {
     }
 }
 
-/// Decodes the ServiceExport in a MeshService's labels. Returns `None` if there is none, or if another zone wrote invalid labels.
-pub fn export<T: DeserializeOwned>(labels: &Labels) -> Option<T> {
-    let parts = (0..MAX_EXPORT_PARTS).map_while(|n| labels.get(&format!("{EXPORT_PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
-}
-
 /// Returns the sort key that decides conflicts within a [`MultiZoneServiceKey`]: the first service wins. An exported service is as old as its
 /// ServiceExport, so zones and the global control plane agree on the order of exports. Source: KEP-1645, "Conflict Resolution".
 pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
@@ -104,19 +102,41 @@ pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
     struct Export {
         created: String,
     }
-    let exported = export::<Export>(&service.labels).and_then(|export| Timestamp::parse_rfc3339(&export.created));
+    let exported = EXPORT.decode::<Export>(&service.labels);
+    let exported = exported.and_then(|export| Timestamp::parse_rfc3339(&export.created));
     (exported.unwrap_or(service.created), service.zone())
 }
 
 /// Whether a Dataplane's label says which Kubernetes Services call it, or why none does. Only the zone sets such labels.
 pub fn is_of_endpoint(key: &str) -> bool {
     [NOT_READY, POD_PHASE, SECOND_ADDRESS].contains(&key)
-        || [ENDPOINT_OF, EXCLUDED_PORT, BEHIND].iter().any(|prefix| key.starts_with(prefix))
+        || [ENDPOINT_OF, EXCLUDED_PORT, BEHIND, PORT_BEHIND, SCRAPE_PART]
+            .iter()
+            .any(|prefix| key.starts_with(prefix))
 }
 
 /// Returns the label of the Dataplanes behind a Kubernetes Service. Its MeshServices have it too, as a sign that the zone sets it.
 pub fn behind(service: &str) -> String {
     format!("{BEHIND}{service}")
+}
+
+/// Returns the label of a Dataplane whose value is the Pod's port behind a port of a Kubernetes Service.
+pub fn port_behind(service: &str, port: u32) -> String {
+    match format!("{port}-{service}") {
+        name if name.len() <= 63 => format!("{PORT_BEHIND}{name}"),
+        name => format!("{PORT_BEHIND}{}", hashed("", &format!("{name:.BEFORE_HASH$}"), &[&name])),
+    }
+}
+
+/// Returns the `sectionName` by which a policy selects whichever inbound is behind a port of a Kubernetes Service, such as `cart:80`.
+pub fn port_section(service: &str, port: u32) -> String {
+    format!("{service}:{port}")
+}
+
+/// Returns the port of a Pod that a [`port_section`] stands for. Returns `None` for another section, and if the Service does not lead there.
+pub fn port_of_section(dataplane: &Resource, section: &str) -> Option<u32> {
+    let (service, port) = section.split_once(':')?;
+    dataplane.label(&port_behind(service, port.parse().ok()?))?.parse().ok()
 }
 
 /// Writes an address as the value of a label, which cannot have colons.

@@ -1,6 +1,6 @@
 //! Certificate authorities of a mesh, and the X.509-SVIDs that they issue.
 //!
-//! A leaf certificate has exactly one URI SAN, which lies in the CA's trust domain. Its subject names only the token that has got it. A leaf
+//! A leaf certificate has exactly one URI SAN, which lies in the CA's trust domain. Its subject is a [`ProxySubject`]. A leaf
 //! never outlives its CA or that CA's issuers. zone-cp decides when certificates are issued and where secrets are stored.
 //!
 //! Source: SPIFFE X509-SVID standard; Kuma, `pkg/core/resources/apis/meshidentity/providers/bundled`.
@@ -18,8 +18,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::path;
 use crate::spiffe::{SpiffeId, TrustDomain};
+use crate::subject::ProxySubject;
 use crate::text;
-use crate::token::TokenDigest;
 use crate::trust::{CertFingerprint, TrustBundle, TrustedCa};
 
 mod reissue;
@@ -314,10 +314,15 @@ impl CertificateAuthority {
     /// # Errors
     /// `id` is not a workload of the CA's trust domain; the CA is not valid at `now`; `validity` is not positive.
     pub fn issue(&self, id: &SpiffeId, validity: std::time::Duration, now: OffsetDateTime) -> Result<Svid, Error> {
-        self.issue_for(id, &[], None, validity, now)
+        self.issue_for(id, &[], &ProxySubject::default(), validity, now)
     }
 
-    /// Issues a certificate for the holder of `token`. Its `further` URIs follow the SPIFFE ID, as the sidecars of Kuma 2 expect.
+    /// Whether the CA or one of its issuers [limits subjects](constrains_subjects), so that its certificates must have an empty one.
+    pub fn constrains_subjects(&self) -> bool {
+        self.way.iter().any(constrains_subjects)
+    }
+
+    /// Issues a certificate with a subject. Its `further` URIs follow the SPIFFE ID, as the sidecars of Kuma 2 expect.
     ///
     /// # Errors
     /// A URI is not ASCII, or [`Self::issue`] would fail.
@@ -325,7 +330,7 @@ impl CertificateAuthority {
         &self,
         id: &SpiffeId,
         further: &[String],
-        token: Option<TokenDigest>,
+        subject: &ProxySubject,
         validity: std::time::Duration,
         now: OffsetDateTime,
     ) -> Result<Svid, Error> {
@@ -348,10 +353,10 @@ impl CertificateAuthority {
         let serial = serial()?;
         let mut params = CertificateParams::default();
         // With an empty subject, the SAN must be critical, and rcgen marks it so.
-        params.distinguished_name = DistinguishedName::new();
-        if let Some(token) = token.filter(|_| !self.way.iter().any(constrains_subjects)) {
-            params.distinguished_name.push(DnType::OrganizationalUnitName, token.unit());
-        }
+        params.distinguished_name = match self.constrains_subjects() {
+            true => DistinguishedName::new(),
+            false => subject.encode()?,
+        };
         params.subject_alt_names = vec![uri(id)?];
         for uri in further {
             params.subject_alt_names.push(SanType::URI(uri.as_str().try_into()?));
@@ -397,7 +402,7 @@ pub fn renew_at(not_before: OffsetDateTime, not_after: OffsetDateTime, jitter: f
 }
 
 /// Whether a CA limits the subjects below it (RFC 5280, 4.2.1.10). Only an empty subject is sure to verify there, so those certificates
-/// must name no token.
+/// must name no token and no workload.
 pub fn constrains_subjects(ca: &TrustedCa) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(ca.der()) else {
         return false;

@@ -13,6 +13,7 @@ pub mod ca;
 pub mod node;
 pub mod server;
 pub mod spiffe;
+pub mod subject;
 pub mod token;
 pub mod trust;
 

@@ -4,6 +4,8 @@
 //! Source: Kuma, `pkg/plugins/policies/{meshtrafficpermission,meshtls}`. Unlike in Kuma, a port without a certificate does not ignore its
 //! permissions ([`AcceptedCallers::Nobody`]).
 
+use std::collections::BTreeSet;
+
 use ursa_model::{
     Kind, Kri,
     kind::{
@@ -11,6 +13,7 @@ use ursa_model::{
         mesh_tls::{MtlsMode, TlsConf},
         mesh_traffic_permission::PermissionMatch,
     },
+    scrapes::AnnotatedScrapes,
     service_labels::is_pod,
 };
 
@@ -122,6 +125,25 @@ pub fn is_permissive_by(matched: &ProxyPolicies, section: &str, counts: impl Fn(
         == Some(true)
 }
 
+/// Returns the paths that the annotations of a Pod open for scrapes, each with the section name of its inbound.
+pub(crate) fn scraped_paths(proxy: &ParsedResource<Dataplane>) -> Vec<(String, String)> {
+    let scrapes = AnnotatedScrapes::of(&proxy.resource);
+    let inbounds = proxy.spec.networking.inbound.iter().filter(|_| scrapes.pass);
+    Vec::from_iter(inbounds.flat_map(|inbound| scrapes.paths(inbound.port).map(|path| (inbound.section(), path.to_owned()))))
+}
+
+/// Returns the paths at which an inbound lets GET requests in without a certificate, even if its mode is `Strict`. Of the MeshTLS rules, only
+/// those count for which `counts` is true.
+pub fn plain_text_paths(matched: &ProxyPolicies, section: &str, counts: impl Fn(&InboundRule) -> bool) -> BTreeSet<String> {
+    let counted = rules(matched, section, Kind::MeshTLS).into_iter().flat_map(InboundRules::iter);
+    let listing = counted.filter(|rule| rule.conf.get("plainTextPaths").is_some() && counts(rule));
+    let scraped = matched.scraped_paths.iter().filter(|(own, _)| own == section);
+    let of_policies = listing
+        .filter_map(InboundRule::conf::<TlsConf>)
+        .flat_map(|conf| conf.plain_text_paths);
+    of_policies.chain(scraped.map(|(_, path)| path.clone())).collect()
+}
+
 /// Whether a MeshTLS sets the mode `Permissive`, or `None` if it sets no mode. Another policy can override it.
 pub fn sets_permissive(policy: &ParsedPolicy) -> Option<bool> {
     let mut rules = policy.rules.iter().rev();
@@ -146,6 +168,8 @@ pub struct PortAccess {
     pub is_http: bool,
     /// The permissions as they are written.
     pub lists: PermissionLists,
+    /// The [`plain_text_paths`] of the port.
+    pub plain_text_paths: BTreeSet<String>,
 }
 
 /// What a port does with a call.
@@ -155,6 +179,8 @@ pub enum AccessDecision {
     Closed,
     /// The port accepts only mutual TLS, and the caller has no certificate.
     NeedsCertificate,
+    /// The caller has no certificate, so only its GET requests get in. The path is one of the port's [`plain_text_paths`].
+    PlainTextPath,
     /// A `deny` entry of this permission matches.
     Denied(Kri),
     /// No `allow` entry matches.
@@ -172,7 +198,7 @@ pub enum AccessDecision {
 impl AccessDecision {
     /// Whether at least some requests of the call get in.
     pub fn lets_some_in(&self) -> bool {
-        matches!(self, Self::Allowed(_) | Self::Depends { .. })
+        matches!(self, Self::Allowed(_) | Self::PlainTextPath | Self::Depends { .. })
     }
 }
 
@@ -180,7 +206,22 @@ impl PortAccess {
     /// Reads the permissions of the inbound or listener `section`.
     pub fn new(matched: &ProxyPolicies, section: &str, accepts: AcceptedCallers, is_http: bool) -> Self {
         let lists = PermissionLists::at(matched, section);
-        Self { accepts, is_http, lists }
+        let plain_text_paths = plain_text_paths(matched, section, |_| true);
+        Self {
+            accepts,
+            is_http,
+            lists,
+            plain_text_paths,
+        }
+    }
+
+    /// Whether a call gets in only because of an audit, so that the lock would refuse it.
+    pub fn is_only_audited(&self, call: AccessCall<'_>) -> bool {
+        let locked = || Self {
+            lists: self.lists.after_audit(),
+            ..self.clone()
+        };
+        !self.lists.audit.is_empty() && self.decide(call).lets_some_in() && !locked().decide(call).lets_some_in()
     }
 
     /// Returns the lists that decide about callers with a certificate. A TCP port cannot see requests. There, an entry with a method or a
@@ -210,7 +251,13 @@ impl PortAccess {
             return self.for_certified().decide(call, false);
         }
         if !self.accepts.include_plain_text() {
-            return AccessDecision::NeedsCertificate;
+            if !call.path.is_some_and(|path| self.plain_text_paths.contains(path)) {
+                return AccessDecision::NeedsCertificate;
+            }
+            return match self.lists.denials_of_everybody().decide(call, true) {
+                denied @ AccessDecision::Denied(_) => denied,
+                _ => AccessDecision::PlainTextPath,
+            };
         }
         let lists = self.for_plain_text();
         match lists.deny.first() {

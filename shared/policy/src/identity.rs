@@ -4,13 +4,15 @@
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
-    Kri, Labels, Resource,
+    Kri, Labels, Resource, application,
     kind::{
         dataplane::Dataplane,
         mesh_identity::{MeshIdentity, ProviderType},
         mesh_trust::MeshTrustStatus,
     },
-    kuma_tags, labels, template,
+    kuma_tags, labels,
+    service_labels::is_pod,
+    template,
 };
 
 use crate::parsed::ParsedResource;
@@ -92,6 +94,39 @@ pub fn spiffe_id(
     };
     let path = template::render(path_for(&identity.spec, &dataplane.resource.labels), value, label)?;
     Ok(format!("spiffe://{domain}{path}"))
+}
+
+/// The names that tell a Pod from the others with its SPIFFE ID. A permission's `workload` matches either.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WorkloadNames {
+    /// The Pod's controller, as reports name it.
+    pub workload: String,
+    /// The name that all releases of the workload share.
+    pub application: String,
+}
+
+impl WorkloadNames {
+    /// Returns the names that the zone has taken from a Dataplane's Pod. Returns `None` for a machine, and for a Pod of an older zone.
+    pub fn of(dataplane: &Resource) -> Option<Self> {
+        let is_own_pod = is_pod(dataplane) && !labels::is_stand_in(&dataplane.labels);
+        Some(Self {
+            application: dataplane.label(application::LABEL).filter(|_| is_own_pod)?.to_owned(),
+            workload: dataplane.reported_workload().to_owned(),
+        })
+    }
+
+    /// Returns the names of a workload that has no Pod now. Its labels may give it another application.
+    pub fn of_idle(workload: &str) -> Self {
+        Self {
+            workload: workload.to_owned(),
+            application: application::of_name(workload),
+        }
+    }
+
+    /// Whether a permission's `workload` with this value means the Pod.
+    pub fn include(&self, name: &str) -> bool {
+        self.workload == name || self.application == name
+    }
 }
 
 /// Returns the tags of Kuma 2 that an identity puts into the certificate of a proxy with these labels.

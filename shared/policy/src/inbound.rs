@@ -32,6 +32,9 @@ pub struct InboundRule {
     pub matching: Option<CallerMatch>,
     pub conf: Arc<Value>,
     pub origin: RuleOrigin,
+    /// Whether the rule's policy [is an audit](ParsedPolicy::is_audit).
+    #[serde(skip)]
+    pub is_audit: bool,
 }
 
 impl InboundRule {
@@ -59,7 +62,7 @@ impl InboundRules {
     pub(crate) fn new<'a>(policies: impl IntoIterator<Item = &'a ParsedPolicy>) -> Self {
         let (mut rules, mut unreadable) = (Vec::new(), None);
         for policy in policies {
-            let kri = policy.kri();
+            let (kri, is_audit) = (policy.kri(), policy.is_audit());
             if policy.unreadable.is_some() {
                 unreadable = Some(kri.clone());
             }
@@ -76,6 +79,7 @@ impl InboundRules {
                                 policy: kri.clone(),
                                 rule_index: index,
                             },
+                            is_audit,
                         }),
                 );
             }

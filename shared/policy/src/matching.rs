@@ -28,6 +28,9 @@ pub struct ProxyPolicies {
     /// The rules of each MeshTLS that names no section. They also apply to the ports that have no inbound.
     #[serde(skip)]
     pub tls_of_all_ports: Arc<InboundRules>,
+    /// The paths that the annotations of a Pod open for scrapes, each with the section name of its inbound.
+    #[serde(skip)]
+    pub scraped_paths: Vec<(String, String)>,
     /// The outbound rules, by policy kind. Every kind that supports the `to` field has an entry. Within an entry, the key of a destination
     /// is the service's KRI with the port as its section, and the key of a route is the route policy's KRI.
     pub outbound: BTreeMap<Kind, Arc<OutboundResourceRules>>,
@@ -99,6 +102,7 @@ impl PolicyMatchingContext<'_> {
         let mut matched = ProxyPolicies {
             inbound: sections.map(|section| (section, BTreeMap::new())).collect(),
             tls_of_all_ports: Arc::default(),
+            scraped_paths: crate::access::scraped_paths(dataplane),
             outbound: BTreeMap::new(),
             proxy: BTreeMap::new(),
             gateway,

@@ -13,7 +13,7 @@ use ursa_model::{
         ALL,
         caller::CallerMatch,
         common::TargetRef,
-        mesh_traffic_permission::{DENY_IN_ALL_ZONES, PermissionConf},
+        mesh_traffic_permission::{AUDIT, DENY_IN_ALL_ZONES, PermissionConf},
     },
 };
 
@@ -128,6 +128,11 @@ impl ParsedPolicy {
     pub fn includes(&self, section: &str) -> bool {
         let named = self.target.as_ref().and_then(|target| target.section_name.as_deref());
         named.is_none_or(|named| named.is_empty() || named == section)
+    }
+
+    /// Whether this is the permission by which `ursactl lock --audit` lets the callers in that the lock would refuse.
+    pub fn is_audit(&self) -> bool {
+        self.resource.label(AUDIT) == Some("true")
     }
 
     /// The policy's KRI, without section.

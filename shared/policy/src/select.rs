@@ -14,6 +14,7 @@ use ursa_model::{
         dataplane::Dataplane,
     },
     labels, role,
+    service_labels::port_of_section,
     share::RolloutShare,
 };
 
@@ -76,6 +77,7 @@ pub fn selects(
         },
     };
     let net = &dataplane.spec.networking;
+    let section = section.map(|written| inbound_section(dataplane, written));
     let only_calls = net.inbound.is_empty() && net.listeners.is_empty();
     let sections = net
         .inbound
@@ -83,9 +85,21 @@ pub fn selects(
         .map(|i| i.section())
         .chain(net.listeners.iter().map(|l| l.section()));
     Ok(SelectedProxySections {
-        sections: sections.filter(|have| section.is_none_or(|s| s == have)).collect(),
+        sections: sections.filter(|have| section.as_ref().is_none_or(|s| s == have)).collect(),
         whole: gateway || (only_calls && section.is_none()),
     })
+}
+
+/// Returns the name of the inbound that a `sectionName` means. One such as `cart:80` means whichever inbound is behind that port of a Service.
+pub fn inbound_section(dataplane: &ParsedResource<Dataplane>, written: &str) -> String {
+    let behind = port_of_section(&dataplane.resource, written);
+    let inbound = dataplane
+        .spec
+        .networking
+        .inbound
+        .iter()
+        .find(|inbound| Some(inbound.port) == behind);
+    inbound.map_or_else(|| written.to_owned(), |inbound| inbound.section())
 }
 
 /// A policy created in a zone applies only to that zone's proxies, unless it has the producer role.

@@ -25,11 +25,12 @@ use ursa_model::{
         mesh_traffic_permission::PermissionMatch,
     },
     labels,
+    service_labels::port_behind,
 };
 use ursa_policy::{
     DestinationIndex, DestinationPort, ParsedPolicy, ParsedResource, ServiceDestination,
     access::{AcceptedCallers, AccessCall, PermissionLists, PortAccess},
-    identity,
+    identity::{self, WorkloadNames},
     select::is_shadow,
     selects,
 };
@@ -96,6 +97,7 @@ struct Receiver {
 #[derive(Clone, Copy)]
 struct Call<'a> {
     id: &'a str,
+    workload: Option<&'a WorkloadNames>,
     /// The server names that the caller may send.
     snis: &'a [String],
 }
@@ -104,7 +106,7 @@ impl<'a> Call<'a> {
     /// Yields the call with each server name that it may have.
     fn variants(self) -> impl Iterator<Item = AccessCall<'a>> {
         let snis = self.snis.iter().map(String::as_str).chain(self.snis.is_empty().then_some(""));
-        snis.map(move |sni| AccessCall::new(self.id, sni))
+        snis.map(move |sni| AccessCall::new(self.id, self.workload, sni))
     }
 
     /// Whether an entry matches some of the requests.
@@ -168,6 +170,8 @@ struct Topology {
     proxies: Vec<Proxy>,
     /// The SPIFFE IDs of the callers that have a proxy.
     identities: BTreeMap<CallingWorkload, BTreeSet<String>>,
+    /// The names in the certificates of the callers that have a proxy.
+    workloads: BTreeMap<CallingWorkload, Option<WorkloadNames>>,
     /// For each canary or other release, the services whose calls a route sends there.
     parents: OnceLock<BTreeMap<ResourceKey, Vec<Arc<ParsedResource<MeshService>>>>>,
 }
@@ -219,11 +223,12 @@ impl DenialClassifier {
         let Some(ids) = topology.identities.get(&edge.from).filter(|ids| ids.iter().all(is_named)) else {
             return false;
         };
-        let (receivers, snis) = topology.receivers(edge, counts);
+        let ((receivers, snis), workload) = (topology.receivers(edge, counts), topology.workload(&edge.from));
+        let workload = workload.as_ref();
         let denies = |id: &str, at: &Receiver| {
             denying
                 .iter()
-                .any(|one| one.denies_by_name(Call { id, snis: &snis }, at, covers_all_requests))
+                .any(|one| one.denies_by_name(Call { id, workload, snis: &snis }, at, covers_all_requests))
         };
         !receivers.is_empty() && ids.iter().all(|id| receivers.iter().all(|at| denies(id, at)))
     }
@@ -236,13 +241,16 @@ impl DenialClassifier {
         let Some(read) = read.flatten().filter(|read| read.lists.allowances().next().is_none() && !asks()) else {
             return false;
         };
-        let spares = |id: &String| {
-            let mut entries = read.lists.denials();
-            entries.all(|(_, entry)| entry.spiffe_id.as_ref().is_some_and(|wanted| !wanted.matches(id)))
+        let spares = |id: &str, workload: Option<&WorkloadNames>| {
+            read.lists.denials().all(|(_, entry)| {
+                let sni = entry.sni.as_ref().map_or("", |sni| &sni.value);
+                !AccessCall::new(id, workload, sni).is_caller_of(entry)
+            })
         };
         edges.iter().all(|edge| {
-            let ids = self.topology(&edge.mesh).and_then(|topology| topology.identities.get(&edge.from));
-            ids.is_some_and(|ids| ids.iter().all(spares))
+            let Some(topology) = self.topology(&edge.mesh) else { return false };
+            let (ids, workload) = (topology.identities.get(&edge.from), topology.workload(&edge.from));
+            ids.is_some_and(|ids| ids.iter().all(|id| spares(id, workload.as_ref())))
         })
     }
 
@@ -289,8 +297,9 @@ impl DenialClassifier {
         if denying.is_empty() && !caller.never_worked && !permissions.iter().any(may_have_ended) {
             return None;
         }
-        let (receivers, snis) = topology.receivers(edge, counts);
-        let calls = ids.iter().map(|id| Call { id, snis: &snis });
+        let ((receivers, snis), workload) = (topology.receivers(edge, counts), topology.workload(&edge.from));
+        let workload = workload.as_ref();
+        let calls = ids.iter().map(|id| Call { id, workload, snis: &snis });
         let all = Vec::from_iter(calls.flat_map(|call| receivers.iter().map(move |at| (call, at))));
         let denier = |(call, at): &(Call<'_>, &Receiver), is_wanted: fn(&PermissionMatch) -> bool| {
             denying.iter().find(|one| one.denies_by_name(*call, at, is_wanted))
@@ -327,7 +336,7 @@ impl DenialClassifier {
         let is_moved = || {
             let parents = topology.parent_inbounds(&self.catalog, edge);
             ids.iter()
-                .any(|id| parents.iter().any(|at| lets_in(permissions, Call { id, snis: &[] }, at)))
+                .any(|id| parents.iter().any(|at| lets_in(permissions, Call { id, workload, snis: &[] }, at)))
         };
         let is_stranger = caller.never_worked && !all.iter().any(|one| is_allowed(one) || was_allowed(one)) && !is_moved();
         is_stranger.then_some(IntendedDenialReason::Stranger)
@@ -379,6 +388,7 @@ fn lets_in(permissions: &[Permission], call: Call<'_>, receiver: &Receiver) -> b
         accepts: AcceptedCallers::Certified,
         is_http: true,
         lists: stored.map(|one| &one.lists).collect(),
+        ..PortAccess::default()
     };
     call.variants().any(|call| access.decide(call).lets_some_in())
 }
@@ -418,6 +428,7 @@ impl Topology {
     fn new(catalog: &ResourceCatalog, mesh: &str, proxies: Vec<Proxy>) -> Self {
         let issuers = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
         let mut identities = BTreeMap::<CallingWorkload, BTreeSet<String>>::new();
+        let mut workloads = BTreeMap::new();
         for proxy in &proxies {
             let zone = proxy.resource.zone().unwrap_or_default();
             let of_zone = issuers.iter().filter(|one| one.resource.zone().is_none_or(|own| own == zone));
@@ -428,6 +439,8 @@ impl Topology {
                     namespace: proxy.resource.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
                     workload: proxy.resource.reported_workload().to_owned(),
                 };
+                let is_named = issuer.is_some_and(|issuer| !issuer.spec.is_spire());
+                workloads.insert(caller.clone(), WorkloadNames::of(&proxy.resource).filter(|_| is_named));
                 identities.entry(caller).or_default().insert(id);
             }
         }
@@ -437,8 +450,20 @@ impl Topology {
             destinations: destinations.with_external(parsed(catalog, Kind::MeshExternalService, mesh)),
             proxies,
             identities,
+            workloads,
             parents: OnceLock::new(),
         }
+    }
+
+    /// Returns the names in a caller's certificate. A Pod that has gone had them if the other Pods of its zone have.
+    fn workload(&self, caller: &CallingWorkload) -> Option<WorkloadNames> {
+        self.workloads.get(caller).cloned().unwrap_or_else(|| {
+            let is_named = self
+                .workloads
+                .iter()
+                .any(|(other, names)| other.zone == caller.zone && names.is_some());
+            is_named.then(|| WorkloadNames::of_idle(&caller.workload))
+        })
     }
 
     fn destination(&self, edge: &TrafficEdge) -> Option<&ServiceDestination> {
@@ -529,6 +554,7 @@ impl Topology {
             TargetPort::Number(number) => (number, port.section()),
             TargetPort::Name(name) => (number, name),
         };
+        labels.insert(port_behind(service.resource.display_name(), port.port), number.to_string());
         Vec::from_iter(assumed_receiver(service.resource.mesh(), labels, number, &name))
     }
 }

@@ -77,6 +77,8 @@ struct Series {
     /// Counts since the first report.
     total: CallCounts,
     identities: BTreeSet<String>,
+    /// The ServiceAccount of the calling Pods, or an empty text. It is `None` until the edge's first report.
+    account: Option<String>,
     /// Counts since the last [`TrafficCounters::drain`].
     new: CallCounts,
     recent: VecDeque<EdgeIntervalCounts>,
@@ -92,7 +94,6 @@ struct Reporter {
     at: u64,
     open: Vec<(Arc<TrafficEdge>, u64)>,
     caller: CallingWorkload,
-    account: Option<String>,
     /// Set if the report had calls of callers without a sidecar.
     outside: Option<CallingWorkload>,
     /// The next report is expected until this time. It is zero if the proxy has reported that its calls have ended.
@@ -108,7 +109,6 @@ pub struct TrafficCounters {
     /// Number of the `edges` that lead to a [`CalledServicePort::host`].
     host_edges: usize,
     reporters: BTreeMap<(String, String), Reporter>,
-    totals: totals::Totals,
     pub(crate) intercepted: Interceptions,
     pub failed_handshakes: FailedHandshakes,
 }
@@ -163,7 +163,7 @@ pub struct EdgeTraffic {
 #[derive(Clone, Debug, Default)]
 pub struct ReportingProxy {
     pub caller: CallingWorkload,
-    /// The ServiceAccount of a Pod, if it differs from the caller's name. Metrics have it in place of that name.
+    /// The ServiceAccount of a Pod, for metrics.
     pub account: Option<String>,
     /// The SPIFFE id in its certificate.
     pub identity: Option<String>,
@@ -282,8 +282,10 @@ impl TrafficCounters {
                 series.first = series.first.min((now + STEP).saturating_sub(report.seconds));
             }
             series.timing.note(now, began, cluster);
-            self.totals
-                .add(now, totals::exported(&edge, &from.caller, from.account.as_ref()), &counts);
+            let account = from.account.as_ref().filter(|_| edge.from == from.caller);
+            account
+                .map_or("", String::as_str)
+                .clone_into(series.account.get_or_insert_default());
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }
@@ -294,7 +296,6 @@ impl TrafficCounters {
             at: now,
             open,
             caller: from.caller.clone(),
-            account: from.account.clone(),
             outside,
             expected_until: exact::expected_until(now, report),
             continues: report.continues,
@@ -337,10 +338,6 @@ impl TrafficCounters {
     /// Registers an edge that had calls before this process started, so that [`TrafficCounters::drain`] includes it.
     pub fn recall(&mut self, now: u64, edge: Arc<TrafficEdge>) {
         if self.edges.len() < MAX_EDGES {
-            // The history lacks the accounts of Pods, so their metrics begin with their first report.
-            if edge.from.namespace.is_empty() {
-                self.totals.add(now, edge.clone(), &CallCounts::default());
-            }
             self.series(now, edge);
         }
     }
@@ -373,7 +370,6 @@ impl TrafficCounters {
     /// Drops data that is too old for any window. Call it periodically.
     pub fn forget(&mut self, now: u64) {
         self.edges.retain(|_, series| series.last + KEPT > now);
-        self.totals.forget(now);
         self.intercepted.forget(now);
         self.failed_handshakes.forget(now.saturating_sub(RECENT_SECONDS));
         self.host_edges = self.edges.keys().filter(|edge| edge.to.is_host()).count();

@@ -51,6 +51,9 @@ pub struct TrafficQuery {
     /// the zone has counted calls, and no basis for rates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub remembered: bool,
+    /// With `remembered`: asks only who has called whom, so that the zone need not read its history. The counts are then incomplete.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_edges: bool,
     /// The ServiceAccounts of callers, which `service` and `from` match too. Each control plane fills them in for itself.
     #[serde(skip)]
     pub accounts: std::sync::Arc<BTreeMap<crate::CallingWorkload, String>>,
@@ -73,6 +76,7 @@ impl Default for TrafficQuery {
             alarms: false,
             exact: false,
             remembered: false,
+            only_edges: false,
             accounts: Default::default(),
             accept: false,
         }
@@ -85,7 +89,7 @@ impl TrafficQuery {
 
     /// Whether the query needs the history on the zone's disk.
     pub fn needs_history(&self) -> bool {
-        !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT_SECONDS)
+        !self.alarms && !self.only_edges && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT_SECONDS)
     }
 
     pub fn wants(&self, edge: &TrafficEdge) -> bool {

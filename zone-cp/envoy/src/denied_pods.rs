@@ -17,6 +17,7 @@ use ursa_model::{
 use ursa_policy::{
     ParsedPolicy, ParsedResource,
     access::{AccessCall, PermissionLists},
+    identity::WorkloadNames,
     select::{is_shadow, selects},
 };
 use ursa_zone_world::{changes::ConfigDependencyKey, ranges::CidrRange, world::MeshSnapshot};
@@ -36,9 +37,9 @@ pub(super) fn chains(builder: &mut Builder<'_>, called: BTreeSet<IpAddr>) -> Vec
     if pods.is_empty() {
         return Vec::new();
     }
-    let ids = tls::ids_of(mesh, own);
+    let (ids, workload) = (tls::ids_of(mesh, own), WorkloadNames::of(&own.resource));
     let permissions = mesh.policies.of(Kind::MeshTrafficPermission).iter();
-    let denials = Vec::from_iter(permissions.filter(|policy| denies_all_calls(policy, &ids)));
+    let denials = Vec::from_iter(permissions.filter(|policy| denies_all_calls(policy, &ids, workload.as_ref())));
     let mut by_ports = BTreeMap::<_, Vec<CidrPrefix>>::new();
     for (ip, pod) in pods {
         builder.reads.add(&ConfigDependencyKey::Policies(
@@ -68,10 +69,13 @@ fn applies(policy: &ParsedPolicy, pod: &ParsedResource<Dataplane>) -> bool {
     !is_shadow(&policy.resource) && selects(&policy.resource, policy.target.as_ref(), pod).is_ok_and(|selected| !selected.is_empty())
 }
 
-/// Whether a permission denies one of these SPIFFE IDs, whatever the port, the SNI and the request are.
-fn denies_all_calls(policy: &ParsedPolicy, ids: &[String]) -> bool {
+/// Whether a permission denies a workload with one of these SPIFFE IDs, whatever the port, the SNI and the request are.
+fn denies_all_calls(policy: &ParsedPolicy, ids: &[String], workload: Option<&WorkloadNames>) -> bool {
     let lists = PermissionLists::denials_of_policy(policy);
-    policy.includes("") && ids.iter().any(|id| lists.denying(AccessCall::new(id, "")).next().is_some())
+    policy.includes("")
+        && ids
+            .iter()
+            .any(|id| lists.denying(AccessCall::new(id, workload, "")).next().is_some())
 }
 
 /// Returns the ports of a Pod that need no permission: those that bypass its sidecar, and those of MeshMetrics.

@@ -82,6 +82,14 @@ pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entran
     }
 }
 
+/// Adds only the denials of requests to the plain-text paths of a Pod's port without a Service. No other guard has checked its scrapes
+/// while the port was `Permissive`, so a lock must not add one.
+pub(crate) fn protect_unlisted(builder: &mut Builder<'_>, section: &str, inbound: &mut Inbound) {
+    let title = format!("inbound {section}");
+    let guard = enforce(&mut builder.plan, &title, vec![permission::guard(&title, inbound)]);
+    install(builder, guard, inbound);
+}
+
 /// Builds the guards of a port, in the order in which they run.
 fn build(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, title: &str, inbound: &Inbound) -> Vec<Built> {
     let (kinds, none) = (builder.matched.inbound.get(section), InboundRules::default());

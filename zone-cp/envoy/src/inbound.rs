@@ -38,6 +38,8 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
+mod plain_text;
+
 /// Matches each SNI by which a zone's ingress passes a connection on to a sidecar.
 const MESH_SNI: &str = r"(?i)(\C*\.)?sni\.mz?svc\.\C*";
 /// Kuma's header with the caller's labels. It is removed before a request reaches the application.
@@ -96,7 +98,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
         HttpProtocol::parse(inbound.protocol()),
         tls,
         accepts,
-        application,
+        application.clone(),
     );
     made.separate_logins(builder.has_peer_defaults);
     made.cluster.source = to_application;
@@ -112,6 +114,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
     let is_open = accepts == AcceptedCallers::CertifiedOrPlainText;
     let tls_inspector = is_open || asks_for_sni(&made);
     let routes = made.take_routes();
+    let paths = made.access.plain_text_paths.clone();
     // Without mutual TLS, an inbound cannot tell callers without a sidecar from those that count their own calls.
     let counts_outside = builder.counts_outside && made.chain.tls.is_some();
     let mut chains = chains(made.chain, is_open);
@@ -124,6 +127,15 @@ fn build_one(builder: &mut Builder<'_>, inbound: &DataplaneInbound) {
     if let (true, [_, plain @ ..]) = (counts_outside, &mut chains[..]) {
         builder.count_calls(&name, plain);
     }
+    let port = plain_text::Port {
+        inbound,
+        socket: socket.clone(),
+        application,
+        accepts,
+        paths,
+    };
+    port.add_to(builder, &mut chains);
+    let tls_inspector = tls_inspector || chains.len() > 1;
     let listener = ListenerPlan {
         socket,
         source: if builder.redirected.inbound.is_some() {

@@ -12,6 +12,9 @@ use super::plan::{IpAndPort, listener::ListenerDirection};
 /// Name of the cluster without hosts, for connections that have no destination.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 
+/// Name of the route that refuses the requests in plain text beside an inbound's plain-text paths.
+pub(crate) const NEEDS_TLS: &str = "needs_mutual_tls";
+
 /// Name of the listener and statistics for connections that waited for an on-demand service.
 pub const ON_DEMAND: &str = "self_on_demand";
 
@@ -29,6 +32,11 @@ pub fn passthrough(direction: ListenerDirection, ipv6: bool) -> String {
         "outbound"
     };
     format!("self_transparentproxy_passthrough_{direction}_ipv{}", if ipv6 { 6 } else { 4 })
+}
+
+/// Name of the routes, the cluster and the statistics of the requests to an inbound's plain-text paths.
+pub fn plain_text_paths(section: &str) -> String {
+    format!("self_plain_text_{section}")
 }
 
 /// Listener of a zone ingress.

@@ -1,10 +1,8 @@
 //! Encodes a ServiceExport for the other clusters, and merges all exports into a ServiceImport. This module does no I/O.
 //!
-//! A zone sends an export to the other zones in the labels of the exported Service's MeshService. That is because only labels and spec
-//! reach other zones, in both Kuma and Ursa. A label value has at most 63 characters, so the encoded export is split over several labels.
+//! A zone sends an export to the other zones in the labels of the exported Service's MeshService.
 //! Source: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::{
     ResourceExt,
@@ -16,14 +14,11 @@ use serde_json::{Value, json};
 use ursa_model::{
     Labels,
     labels::EXPORTED,
-    service_labels::{self, EXPORT_PART, MAX_EXPORT_PARTS, MULTI_ZONE},
+    service_labels::{EXPORT, MULTI_ZONE},
 };
 
 use crate::gateway_api;
 
-/// Number of data characters in one label value. The letter `x` is added before and after the data, because a label value cannot begin or
-/// end with `-` or `_`.
-const PART_LENGTH: usize = 61;
 /// The fields of a Service that all exports should agree on, each with the reason that is reported if they conflict.
 const SETTINGS: [(&str, &str); 5] = [
     ("type", "TypeConflict"),
@@ -66,7 +61,7 @@ pub(super) struct Port {
 
 /// Whether a label is a part of an export.
 pub(super) fn is_label(key: &str) -> bool {
-    key == EXPORTED || key.starts_with(EXPORT_PART)
+    key == EXPORTED || key.starts_with(EXPORT.prefix)
 }
 
 impl Export {
@@ -103,17 +98,15 @@ impl Export {
     /// Returns the labels that hold the encoded export and mark the MeshService as a multi-zone service. Returns `None` if the export is
     /// too large.
     pub(super) fn to_labels(&self) -> Option<Labels> {
-        let text = URL_SAFE_NO_PAD.encode(json!(self).to_string());
-        let parts = text.as_bytes().chunks(PART_LENGTH).enumerate();
-        let parts = parts.map(|(n, part)| (format!("{EXPORT_PART}{n}"), format!("x{}x", String::from_utf8_lossy(part))));
-        let flags = [EXPORTED, MULTI_ZONE].map(|key| (key.to_owned(), "true".to_owned()));
-        (text.len() <= MAX_EXPORT_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
+        let mut labels = EXPORT.encode(&json!(self))?;
+        labels.extend([EXPORTED, MULTI_ZONE].map(|key| (key.to_owned(), "true".to_owned())));
+        Some(labels)
     }
 
     /// Decodes the export in a MeshService's labels. Returns `None` if the labels are invalid, which is possible because another zone wrote
     /// them.
     pub(super) fn from_labels(labels: &Labels) -> Option<Self> {
-        service_labels::export(labels)
+        EXPORT.decode(labels)
     }
 
     pub(super) fn is_headless(&self) -> bool {

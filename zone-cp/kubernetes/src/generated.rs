@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use serde::Serialize;
 use tracing::warn;
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Timestamp,
+    Kind, Labels, Resource, ResourceKey, Timestamp, application,
     labels::{self, K8S_CONTROLLER, WritingControlPlane, computed, is_label_value},
     validate::FieldViolations,
 };
@@ -25,6 +25,8 @@ use super::{inject::INJECTION, objects::Installation};
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 /// Maximum length of a label's value.
 const MAX_LABEL: usize = 63;
+/// The label that the webhook gives the Pod of a Job which somebody has started by hand from a CronJob.
+pub(super) const CRON_JOB: &str = "ursa.io/cron-job";
 
 /// A generated resource, or its key and the reason why it is invalid.
 pub(super) type Translation = Result<PutOp, (ResourceKey, Invalid)>;
@@ -94,6 +96,12 @@ pub(super) fn labels_of(
     computed(WritingControlPlane::Zone(&place.zone), kind, mesh, name, given, listeners)
 }
 
+/// Returns the CronJob that has started a Job on schedule. It appends the minutes since 1970 to its own name.
+pub(super) fn scheduling_cron_job(job: &str) -> Option<&str> {
+    let (start, end) = job.rsplit_once('-')?;
+    (end.len() == 8 && end.bytes().all(|byte| byte.is_ascii_digit())).then_some(start)
+}
+
 /// Returns a name for reports that stays when the Pod is replaced. Single Pods and Jobs often have random names, so their own
 /// ServiceAccount or a label names them.
 fn workload_name<'a>(pod: &'a Pod, account: &'a str) -> &'a str {
@@ -105,8 +113,7 @@ fn workload_name<'a>(pod: &'a Pod, account: &'a str) -> &'a str {
             // A Deployment and a Rollout of Argo append the hash of the template.
             "ReplicaSet" if ["pod-template-hash", "rollouts-pod-template-hash"].map(label).contains(&Some(end)) => Some(start),
             "ReplicaSet" | "StatefulSet" | "DaemonSet" => Some(owner.name.as_str()),
-            // A CronJob appends the minutes since 1970.
-            "Job" if end.len() == 8 && end.bytes().all(|byte| byte.is_ascii_digit()) => Some(start),
+            "Job" => label(CRON_JOB).or(scheduling_cron_job(&owner.name)),
             _ => None,
         }
     });
@@ -123,8 +130,16 @@ fn workload_name<'a>(pod: &'a Pod, account: &'a str) -> &'a str {
 pub(super) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
     let spec = pod.spec.as_ref();
     let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
+    let workload = workload_name(pod, account);
+    let containers = Vec::from_iter(
+        spec.iter()
+            .flat_map(|spec| &spec.containers)
+            .map(|container| container.name.as_str()),
+    );
+    let application = application::of_pod(workload, pod.labels(), &containers);
     let more = [
-        (labels::WORKLOAD_NAME, workload_name(pod, account)),
+        (application::LABEL, application.as_str()),
+        (labels::WORKLOAD_NAME, workload),
         (labels::WORKLOAD, account),
         (labels::K8S_SERVICE_ACCOUNT, account),
     ];
@@ -214,6 +229,7 @@ mod tests {
             ("StatefulSet", "db", json!({"ursa.io/workload-name": "bank"}), "default", "db"),
             ("DaemonSet", long.as_str(), json!({}), "default", &long[..62]),
             ("Job", "backup-29123456", json!({}), "default", "backup"),
+            ("Job", "backup-now", json!({CRON_JOB: "backup"}), "shop", "backup"),
             ("Job", "migrate", json!({}), "default", "migrate"),
             ("Job", "build-x2k4q", json!({}), "builder", "builder"),
             ("", "", json!({"app": "client"}), "default", "client"),

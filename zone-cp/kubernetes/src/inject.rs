@@ -39,6 +39,8 @@ pub(super) const ENABLED: [&str; 3] = ["enabled", "true", "yes"];
 /// The values of a label or annotation that switch something off.
 pub(super) const DISABLED: [&str; 3] = ["disabled", "false", "no"];
 pub(super) const MESH: &str = "kuma.io/mesh";
+/// Annotation: whether the sidecar passes the scrapes that `prometheus.io/scrape` asks for.
+pub(super) const SCRAPES: &str = "ursa.io/scrapes";
 /// Annotation: seconds between the start of a Pod's termination and the stop of its application. 0 disables the delay.
 const STOP_DELAY: &str = "ursa.io/stop-delay";
 pub(super) const READINESS: u16 = 9902;
@@ -184,6 +186,9 @@ fn inject(
     if annotation(pod, GATEWAY).is_some() && !is_gateway(pod) {
         return Err(must_be(GATEWAY, "enabled, or absent"));
     }
+    if annotation(pod, SCRAPES).is_some_and(|value| !ENABLED.contains(&value) && !DISABLED.contains(&value)) {
+        return Err(must_be(SCRAPES, "enabled or disabled"));
+    }
     let probe_port = probe_port(pod, spec)?;
     check_conflicts(spec, sidecar.user, probe_port)?;
     // Change the Pod's own containers first, because the new init containers shift their indexes.
@@ -307,6 +312,7 @@ fn marked(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> BTreeMap<String, Stri
     // Remove the annotation in case it was copied from another Pod. A copied annotation would make the CNI plugin redirect this Pod's
     // traffic.
     all.remove(REDIRECT);
+    all.entry(SCRAPES.into()).or_insert_with(|| "enabled".into());
     platform::allow_scale_down(&mut all);
     let first = spec.containers.first().map(|first| first.name.clone()).unwrap_or_default();
     all.entry("kubectl.kubernetes.io/default-container".into()).or_insert(first);

@@ -481,7 +481,7 @@ mod tests {
         ];
         let view = StoreState::default().view().preview(ops).unwrap().0;
         let imports = imports(&view, &crate::objects::tests::place());
-        let (object, now) = (DynamicObject::new("web", &export::api_resource(EXPORT)), now());
+        let (object, now) = (DynamicObject::new("web", &export::api_resource(super::EXPORT)), now());
         let conditions = Conditions {
             object: &object,
             before: &[],

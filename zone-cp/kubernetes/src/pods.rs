@@ -44,6 +44,7 @@ mod ingresses;
 mod kuma;
 mod objects;
 mod scope;
+mod scrapes;
 mod stored;
 mod task;
 
@@ -148,9 +149,11 @@ impl Cluster {
                 kuma::add_tags(&mut labels, pod, &plain, &self.nodes, &place.zone);
             }
             let standby = standby_protocols(pod, of_namespace(&self.services, namespace), reads_names(view, pod));
-            match dataplane::of_pod(pod, inbounds, &standby, labels, view) {
+            let (scrapes, invalid_scrape) = scrapes::of_pod(pod, &plain, inbounds);
+            match dataplane::of_pod(pod, inbounds, &standby, &scrapes, labels, view) {
                 Some(Ok(put)) => {
-                    changes.wrong.extend(self.problem(pod).map(|problem| (put.key.clone(), problem)));
+                    let problem = self.problem(pod).or(invalid_scrape.map(|why| (EventReason::ConfigIncomplete, why)));
+                    changes.wrong.extend(problem.map(|problem| (put.key.clone(), problem)));
                     wanted.push(put);
                 }
                 Some(Err((key, why))) => {

@@ -15,8 +15,8 @@ use rand::RngExt;
 use time::OffsetDateTime;
 use tracing::info;
 use ursa_model::kuma_tags;
-use ursa_pki::{CertificateAuthority, SpiffeId, ca::MAX_RENEW_JITTER, token::TokenDigest, trust::CertFingerprint};
-use ursa_policy::identity::tags_of;
+use ursa_pki::{CertificateAuthority, SpiffeId, ca::MAX_RENEW_JITTER, subject::ProxySubject, trust::CertFingerprint};
+use ursa_policy::identity::{WorkloadNames, tags_of};
 use ursa_zone_world::{
     authority::CaState,
     identity,
@@ -40,8 +40,7 @@ struct Basis {
     spiffe_id: SpiffeId,
     /// The other services and the tags, in a certificate of Kuma 2's form.
     further_uris: Vec<String>,
-    /// The proxy's token. Called proxies refuse the certificate once that token is revoked.
-    token: Option<TokenDigest>,
+    subject: ProxySubject,
     ca: CertFingerprint,
     expiry: Duration,
 }
@@ -169,7 +168,7 @@ impl CertificateIssuer {
             .mesh(&proxy.mesh)
             .and_then(|mesh| mesh.trusted.bundles.get(basis.spiffe_id.trust_domain().as_str()));
         let is_constrained = bundle.is_some_and(|bundle| bundle.certificates().iter().any(ursa_pki::ca::constrains_subjects));
-        match issue(&basis, basis.token.filter(|_| !is_constrained), &ca, now) {
+        match issue(&basis, is_constrained || ca.constrains_subjects(), &ca, now) {
             Ok(entry) => {
                 info!(%proxy, spiffe_id = %basis.spiffe_id, serial = %entry.svid.serial, renew_at = %entry.renew_at, "certificate issued");
                 self.set(proxy, Some(entry));
@@ -265,7 +264,10 @@ fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> 
                     .map(|tags| kuma_tags::further_uris(tags, spiffe_id.trust_domain().as_str(), world.zone.as_str()))
                     .unwrap_or_default(),
                 spiffe_id,
-                token: world.stream(proxy).and_then(|stream| stream.new.token),
+                subject: ProxySubject {
+                    token: world.stream(proxy).and_then(|stream| stream.new.token),
+                    workload: WorkloadNames::of(&dataplane.resource).map(|names| [names.workload, names.application]),
+                },
                 ca: ca.fingerprint(),
                 expiry: chosen.spec.certificate_lifetime(),
             },
@@ -278,8 +280,10 @@ fn wanted(world: &ZoneSnapshot, proxy: &ProxyId, problems: &mut Vec<String>) -> 
     }
 }
 
-fn issue(basis: &Basis, token: Option<TokenDigest>, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
-    let svid = ca.issue_for(&basis.spiffe_id, &basis.further_uris, token, basis.expiry, now)?;
+/// Issues a certificate. If the CA `is_constrained`, the subject stays empty.
+fn issue(basis: &Basis, is_constrained: bool, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
+    let subject = if is_constrained { &ProxySubject::default() } else { &basis.subject };
+    let svid = ca.issue_for(&basis.spiffe_id, &basis.further_uris, subject, basis.expiry, now)?;
     let jitter: f64 = rand::rng().random_range(-MAX_RENEW_JITTER..MAX_RENEW_JITTER);
     // Use the configured lifetime. A certificate that ends early, with its CA, gains nothing from more frequent renewals.
     let full_end = now.saturating_add(basis.expiry.try_into().unwrap_or(time::Duration::MAX));
@@ -289,6 +293,7 @@ fn issue(basis: &Basis, token: Option<TokenDigest>, ca: &CertificateAuthority, n
         svid: Arc::new(IssuedSvid {
             secret_name: basis.identity.clone(),
             spiffe_id: basis.spiffe_id.to_string(),
+            omits_workload: is_constrained && basis.subject.workload.is_some(),
             chain_pem: svid.cert_chain_pem,
             key_pem: svid.key_pem,
             serial: svid.serial,

@@ -257,9 +257,7 @@ impl TrafficCollector {
         let served = connection.served()?;
         let source = ReportingProxy {
             caller: self.caller(dataplane),
-            account: Some(dataplane.workload())
-                .filter(|account| *account != dataplane.reported_workload())
-                .map(str::to_owned),
+            account: dataplane.label(labels::K8S_SERVICE_ACCOUNT).map(str::to_owned),
             identity: world.spiffe_id(proxy),
             has_outcomes: connection.new.counts_outcomes,
         };
@@ -402,7 +400,7 @@ impl TrafficCollector {
     /// Registers the call counts as Prometheus metrics of this control plane.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(Calls(self.ledger.clone())));
-        registry.register_collector(Box::new(IntendedRefusals(self.intended.clone())));
+        registry.register_collector(Box::new(IntendedRefusals(self.intended.clone(), self.ledger.clone())));
     }
 
     /// Returns this zone's alarms, and the changes that may have caused them.

@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use time::OffsetDateTime;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 use ursa_model::{Kind, Labels, kind::secret::Secret};
-use ursa_pki::token::TokenDigest;
-use ursa_test_kit::wait;
+use ursa_pki::{subject::ProxySubject, token::TokenDigest};
 use ursa_zone_world::proxy::NewProxyStream;
 
 use crate::{
     envoy::binary,
     envoy_config::OneZone,
-    envoy_permissions::status,
-    support::{ca, spiffe_id},
+    envoy_workloads::{self, expect},
 };
 
 const LIST: &str = "dataplane-token-revocations-default";
@@ -34,19 +31,20 @@ async fn start(token: Option<&str>) -> Option<OneZone> {
     Some(it)
 }
 
-/// Gives the frontend a new certificate of this token.
+/// Gives the frontend a new certificate of this token. The token `pod` belongs to a Pod.
 fn certify(it: &mut OneZone, token: Option<&str>) {
-    let (id, token) = (spiffe_id("east", "frontend").parse().unwrap(), token.map(TokenDigest::of));
-    let svid = ca("east").issue_for(&id, &[], token, Duration::from_secs(3600), OffsetDateTime::now_utc());
-    let svid = svid.unwrap();
-    it.zone.replace_certificate("frontend-1", (svid.cert_chain_pem, svid.key_pem));
+    let workload = (token == Some("pod")).then(|| ["web-blue", "web"].map(str::to_owned));
+    let token = token.map(TokenDigest::of);
+    envoy_workloads::certify(it, &ProxySubject { token, workload });
 }
 
-async fn expect(it: &mut OneZone, what: &str, is_let_in: bool) {
-    it.push().await;
-    let expected = (if is_let_in { 200 } else { 403 }, is_let_in);
-    let call = async || (status(&it.http, "GET /").await, it.say("a").await == "A");
-    wait::for_state(what, call, |got| *got == expected).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificate_that_names_a_workload_is_revoked_too() {
+    let Some(mut it) = start(Some("pod")).await else { return };
+    it.zone.put_secret(LIST, "other");
+    expect(&mut it, "another token is revoked", true).await;
+    it.zone.put_secret(LIST, "other,pod");
+    expect(&mut it, "its token is revoked", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

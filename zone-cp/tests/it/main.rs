@@ -61,6 +61,7 @@ mod envoy_services;
 mod envoy_spellings;
 mod envoy_tokens;
 mod envoy_traffic;
+mod envoy_workloads;
 mod events;
 #[path = "build_support/gateway.rs"]
 mod gateway;

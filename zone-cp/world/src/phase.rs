@@ -137,10 +137,10 @@ pub fn is_by_proxy(stored: &Resource) -> bool {
     stored.label(LIFECYCLE) == Some(BY_PROXY)
 }
 
-/// Returns the labels to put on listeners and endpoints: all except those that the zone changes while a proxy runs.
+/// Returns the labels to put on listeners and endpoints: all except those that the zone, or its upgrade, changes while a proxy runs.
 pub fn shown(stored: &Resource) -> Labels {
     let mut labels = without(&stored.labels);
-    labels.retain(|key, _| !service_labels::is_of_endpoint(key));
+    labels.retain(|key, _| !service_labels::is_of_endpoint(key) && key != ursa_model::application::LABEL);
     labels
 }
 

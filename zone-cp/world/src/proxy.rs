@@ -43,6 +43,8 @@ pub struct IssuedSvid {
     /// Name of the secret in SDS: the KRI of the MeshIdentity.
     pub secret_name: String,
     pub spiffe_id: String,
+    /// Whether the certificate of a Pod names no workload, because its CA limits subjects.
+    pub omits_workload: bool,
     /// The certificate chain in PEM, with the leaf first.
     pub chain_pem: String,
     pub key_pem: String,

@@ -12,7 +12,7 @@ use ursa_state::StoreView;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RevokedCertificates {
     hash: String,
-    /// The subjects of the certificates, sorted.
+    /// The starts of the certificates' subjects, sorted.
     #[serde(skip)]
     pub subjects: Vec<String>,
     /// For each path of a SPIFFE ID that a revoked token may have got, a hash that changes with each further such token. `None` stands for

@@ -12,13 +12,15 @@ use crate::names::CLOSED;
 /// whose size is limited.
 const MAX_TEXT: usize = 1024 * 1024;
 
-/// Matches callers by SPIFFE ID, and by SNI and request if those are set.
+/// Matches callers by SPIFFE ID, and by workload, SNI and request if those are set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CallerMatcher {
     pub id: String,
     /// Whether every ID that begins with `id` matches.
     #[serde(rename = "prefix", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_prefix: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<String>,
     /// The condition on the method and path. Two conditions count as the same only if their texts are equal.
@@ -32,6 +34,7 @@ impl CallerMatcher {
         Self {
             id: prefix.into(),
             is_prefix: true,
+            workload: None,
             sni: None,
             request: None,
         }
@@ -58,7 +61,7 @@ impl CallerSet {
         self.0.iter().skip(first).take_while(move |known| known.id.starts_with(prefix))
     }
 
-    /// Yields the matches that accept every ID of `caller`. SNIs and requests are ignored.
+    /// Yields the matches that accept every ID of `caller`. Workloads, SNIs and requests are ignored.
     pub fn around<'a>(&'a self, caller: &'a CallerMatcher) -> impl Iterator<Item = &'a CallerMatcher> {
         let prefixes = (0..=caller.id.len()).filter_map(|end| caller.id.get(..end));
         let found = prefixes.flat_map(|prefix| self.below(prefix).take_while(move |known| known.id == prefix));
@@ -68,8 +71,9 @@ impl CallerSet {
     /// Whether one match accepts everybody that `caller` matches.
     fn covers(&self, caller: &CallerMatcher) -> bool {
         let includes = |known: &Option<String>, other: &Option<String>| known.is_none() || known == other;
-        self.around(caller)
-            .any(|known| includes(&known.sni, &caller.sni) && includes(&known.request, &caller.request))
+        self.around(caller).any(|known| {
+            includes(&known.workload, &caller.workload) && includes(&known.sni, &caller.sni) && includes(&known.request, &caller.request)
+        })
     }
 
     /// Whether some ID is in this set and matches `caller` too.
@@ -137,6 +141,7 @@ mod tests {
             CallerMatcher {
                 id: id.trim_end_matches('*').into(),
                 is_prefix: id.ends_with('*'),
+                workload: None,
                 sni,
                 request,
             }

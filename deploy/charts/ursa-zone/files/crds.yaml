@@ -1022,6 +1022,12 @@ spec:
                                     type: string
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
+                              workload:
+                                description: >-
+                                  Narrows `spiffeID` to the Pods of one workload, such as `cart-blue`, or of all
+                                  releases of an application, such as `cart`. A certificate that names no workload
+                                  still matches.
+                                type: string
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           type: array
@@ -1093,6 +1099,12 @@ spec:
                                     type: string
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
+                              workload:
+                                description: >-
+                                  Narrows `spiffeID` to the Pods of one workload, such as `cart-blue`, or of all
+                                  releases of an application, such as `cart`. A certificate that names no workload
+                                  still matches.
+                                type: string
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           type: array
@@ -1166,6 +1178,12 @@ spec:
                                     type: string
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
+                              workload:
+                                description: >-
+                                  Narrows `spiffeID` to the Pods of one workload, such as `cart-blue`, or of all
+                                  releases of an application, such as `cart`. A certificate that names no workload
+                                  still matches.
+                                type: string
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           type: array
@@ -5340,6 +5358,13 @@ spec:
                             One of Permissive, Strict.
                             - Permissive: The inbound also accepts callers that do not use the mesh's mTLS.
                           type: string
+                        plainTextPaths:
+                          description: >-
+                            Paths at which a `Strict` port lets a GET request in without mutual TLS, such
+                            as `/metrics`. The lists of all policies add up.
+                          items:
+                            type: string
+                          type: array
                         tlsCiphers:
                           description: Ciphers for TLS 1.2. The ciphers of TLS 1.3 are not configurable.
                           items:

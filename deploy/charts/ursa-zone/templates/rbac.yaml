@@ -27,6 +27,7 @@ rules:
   - { apiGroups: [""], resources: [pods, services, namespaces, nodes], verbs: [get, list, watch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [resourcequotas, limitranges], verbs: [list] }
+  - { apiGroups: [batch], resources: [jobs], verbs: [get] }
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: [get, list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }

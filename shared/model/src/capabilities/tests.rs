@@ -96,7 +96,9 @@ fn protecting_policies() -> Vec<(Kind, Value)> {
 #[test]
 fn older_zone_never_gets_a_security_field_it_would_ignore() {
     let (policies, labels) = (protecting_policies(), Labels::new());
-    let fields = |release| unknown_to(release).filter(|one| matches!(one.part, CapabilityScope::Field(..)));
+    // The next test has the exception.
+    let fields =
+        |release| unknown_to(release).filter(|one| matches!(one.part, CapabilityScope::Field(path, _) if !path.ends_with(".workload")));
     for field in fields(UrsaRelease::KUMA).filter(|one| one.kind.descriptor().flags.requested_by_zone()) {
         let is_tested = |(kind, spec): &(Kind, Value)| *kind == field.kind && field.is_used(&labels, spec);
         assert!(
@@ -114,6 +116,14 @@ fn older_zone_never_gets_a_security_field_it_would_ignore() {
             }
         }
     }
+}
+
+#[test]
+fn older_zone_matches_the_whole_id_of_an_entry_with_a_workload_and_the_writer_is_warned() {
+    let entry = json!({"spiffeID": {"type": "Exact", "value": "spiffe://default/ns/shop/sa/default"}, "workload": "web"});
+    let (kind, spec) = (Kind::MeshTrafficPermission, json!({"rules": [{"default": {"allow": [entry]}}]}));
+    assert_eq!(fallback(UrsaRelease::V0_7, kind, &spec), OldZonePolicyFallback::Unchanged);
+    assert!(unknown_to(UrsaRelease::V0_7).any(|one| one.kind == kind && one.is_used(&Labels::new(), &spec)));
 }
 
 #[test]

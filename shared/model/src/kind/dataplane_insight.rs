@@ -87,6 +87,9 @@ pub struct MtlsInsight {
     /// The KRIs of the MeshTrusts that the proxy has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supported_backends: Vec<String>,
+    /// Whether the certificate of a Pod names no workload, because its CA limits the subjects of certificates.
+    #[serde(rename = "ursaOmitsWorkload", default, skip_serializing_if = "std::ops::Not::not")]
+    pub omits_workload: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ use super::{
     ResourceSpec,
     common::{MAX_ITEMS, TargetKind, TargetRef, validate_len, validate_target_ref},
     mesh_external_service::{TlsVersion, TlsVersionRange},
+    mesh_traffic_permission::{RequestPathMatch, RequestPathType},
 };
 use crate::validate::FieldViolations;
 
@@ -42,6 +43,24 @@ pub struct TlsConf {
     /// Whether callers need mutual TLS. Default: `Strict`, which accepts only callers of the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<MtlsMode>,
+    /// Paths at which a `Strict` port lets a GET request in without mutual TLS, such as `/metrics`. The lists of all policies add up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plain_text_paths: Vec<String>,
+}
+
+/// Checks an item of [`TlsConf::plain_text_paths`]. Proxies compare it with a request's path as the caller has spelt it.
+///
+/// # Errors
+/// No request has this path, or callers could spell it in several ways.
+pub fn check_plain_text_path(path: &str) -> Result<(), &'static str> {
+    if !path
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~:@,=+$&".contains(&byte))
+    {
+        return Err("must be one path, of letters, digits and the characters /-._~:@,=+$&");
+    }
+    let (kind, value) = (RequestPathType::Exact, path.to_owned());
+    RequestPathMatch { kind, value }.check()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +108,12 @@ impl TlsConf {
     fn validate(&self, at: &str, is_of_mesh: bool, out: &mut FieldViolations) {
         let ciphers = self.tls_ciphers.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.tlsCiphers"), ciphers, MAX_ITEMS, out);
+        validate_len(&format!("{at}.plainTextPaths"), &self.plain_text_paths, MAX_ITEMS, out);
+        for (i, path) in self.plain_text_paths.iter().enumerate() {
+            if let Err(why) = check_plain_text_path(path) {
+                out.add(format!("{at}.plainTextPaths[{i}]"), why);
+            }
+        }
         if !is_of_mesh && !ciphers.is_empty() {
             let reason = "tlsCiphers can only be defined with top level targetRef kind: Mesh";
             out.add(format!("{at}.tlsCiphers"), reason);

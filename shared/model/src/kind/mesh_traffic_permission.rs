@@ -22,6 +22,8 @@ mod access;
 pub const DENIAL: &str = "ursa.io/denial";
 /// With this label set to `true`, each exact SPIFFE ID in a policy's `deny` lists matches its path in every trust domain.
 pub const DENY_IN_ALL_ZONES: &str = "ursa.io/deny-in-all-zones";
+/// With this label set to `true`, a policy's `allowWithShadowDeny` reports only the callers that no other permission allows.
+pub const AUDIT: &str = "ursa.io/audit";
 /// Maximum number of rules of one policy.
 const MAX_RULES: usize = 1024;
 

@@ -322,9 +322,21 @@ proptest! {
 
 #[test]
 fn subject_names_the_token_unless_a_ca_constrains_subjects() {
-    let token = TokenDigest::of("id");
+    let token = crate::token::TokenDigest::of("id");
     let subject = |ca: &CertificateAuthority| {
-        let leaf = der(&ca.issue_for(&frontend(), &[], Some(token), DAY, now()).unwrap().cert_chain_pem);
+        let leaf = der(&ca
+            .issue_for(
+                &frontend(),
+                &[],
+                &ProxySubject {
+                    token: Some(token),
+                    workload: None,
+                },
+                DAY,
+                now(),
+            )
+            .unwrap()
+            .cert_chain_pem);
         X509Certificate::from_der(&leaf).unwrap().1.subject().to_string()
     };
     assert_eq!(subject(&new_ca(KeyType::EcP256)), token.subject());

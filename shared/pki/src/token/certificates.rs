@@ -24,12 +24,12 @@ impl TokenDigest {
         Self(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
     }
 
-    /// Returns the organizational unit, which is the only part of a certificate's subject.
+    /// Returns the organizational unit in a certificate's subject.
     pub(crate) fn unit(self) -> String {
         format!("token-{:016x}", self.0)
     }
 
-    /// Returns the subject of the token's certificates in the form of RFC 2253, in which Envoy compares it.
+    /// Returns the start of the [subject](crate::subject) of the token's certificates. It has the same length for every token.
     pub fn subject(self) -> String {
         format!("OU={}", self.unit())
     }

@@ -7,7 +7,7 @@ use ursa_model::{
 };
 
 use super::AccessDecision;
-use crate::{InboundRules, ParsedPolicy, ProxyPolicies, typed};
+use crate::{InboundRules, ParsedPolicy, ProxyPolicies, identity::WorkloadNames, typed};
 
 /// The entries of one list of one rule. Neither the list nor an entry is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub struct PermissionLists {
     pub allow: Vec<PermissionList>,
     /// The `allowWithShadowDeny` lists alone. Their callers get in, and are reported as denied.
     pub shadow_deny: Vec<PermissionList>,
+    /// The `allowWithShadowDeny` lists of audits. They end `allow`, and their callers are reported only if no earlier list allows them.
+    pub audit: Vec<PermissionList>,
 }
 
 /// A call, as far as it is known. Its method never is.
@@ -34,6 +36,8 @@ pub struct PermissionLists {
 pub struct AccessCall<'a> {
     /// The caller's SPIFFE ID. It is empty for a caller without a certificate.
     pub id: &'a str,
+    /// The workload in the caller's certificate. Without one, the caller counts as every workload with its ID.
+    pub workload: Option<&'a WorkloadNames>,
     /// The server name that the caller asks for.
     pub sni: &'a str,
     /// The normalized path of the request, without its query.
@@ -50,14 +54,23 @@ pub enum EntryCoverage {
 
 impl<'a> AccessCall<'a> {
     /// Returns all requests of one caller.
-    pub fn new(id: &'a str, sni: &'a str) -> Self {
-        Self { id, sni, path: None }
+    pub fn new(id: &'a str, workload: Option<&'a WorkloadNames>, sni: &'a str) -> Self {
+        Self {
+            id,
+            workload,
+            sni,
+            path: None,
+        }
     }
 
     /// Whether an entry's conditions on the caller hold, whatever it says about requests.
     pub fn is_caller_of(self, entry: &PermissionMatch) -> bool {
         let has_id = entry.spiffe_id.as_ref().is_none_or(|expected| expected.matches(self.id));
-        !entry.is_empty() && has_id && entry.sni.as_ref().is_none_or(|expected| expected.value == self.sni)
+        let is_workload = self
+            .workload
+            .zip(entry.workload.as_ref())
+            .is_none_or(|(own, expected)| own.include(expected));
+        !entry.is_empty() && has_id && is_workload && entry.sni.as_ref().is_none_or(|expected| expected.value == self.sni)
     }
 
     /// Compares the call with an entry. One that `denies` also matches the other spellings of its path.
@@ -101,13 +114,13 @@ impl PermissionLists {
     pub fn at(matched: &ProxyPolicies, section: &str) -> Self {
         let rules = super::rules(matched, section, Kind::MeshTrafficPermission).into_iter();
         let rules = rules.flat_map(InboundRules::iter);
-        Self::read(rules.filter_map(|rule| Some((rule.origin.policy.clone(), rule.conf()?))))
+        Self::read(rules.filter_map(|rule| Some((rule.origin.policy.clone(), rule.conf()?, rule.is_audit))))
     }
 
     /// Reads one permission, whatever it selects.
     pub fn of_policy(policy: &ParsedPolicy) -> Self {
         let confs = policy.rules.iter().filter_map(|rule| typed::read(&rule.conf));
-        Self::read(confs.map(|conf| (policy.kri(), conf)))
+        Self::read(confs.map(|conf| (policy.kri(), conf, policy.is_audit())))
     }
 
     /// Reads only the `deny` lists of one permission, which is quick beside a long `allow` list.
@@ -120,23 +133,38 @@ impl PermissionLists {
                     deny,
                     ..PermissionConf::default()
                 },
+                false,
             )
         }))
     }
 
-    fn read(rules: impl Iterator<Item = (Kri, PermissionConf)>) -> Self {
+    /// Reads rules, each with its policy and whether that is an audit.
+    fn read(rules: impl Iterator<Item = (Kri, PermissionConf, bool)>) -> Self {
         let mut all = Self::default();
-        for (policy, conf) in rules {
+        for (policy, mut conf, is_audit) in rules {
             let add = |lists: &mut Vec<PermissionList>, mut matches: Vec<PermissionMatch>| {
                 // An empty entry matches nobody. Validation refuses it, and Envoy would reject its predicate.
                 matches.retain(|entry| !entry.is_empty());
                 let policy = policy.clone();
                 lists.extend((!matches.is_empty()).then_some(PermissionList { policy, matches }));
             };
+            if is_audit {
+                add(&mut all.audit, std::mem::take(&mut conf.allow_with_shadow_deny));
+            }
             add(&mut all.deny, conf.deny);
             add(&mut all.allow, [conf.allow, conf.allow_with_shadow_deny.clone()].concat());
             add(&mut all.shadow_deny, conf.allow_with_shadow_deny);
         }
+        all.allow.extend_from_slice(&all.audit);
+        all
+    }
+
+    /// Returns the lists that apply once the audits have ended.
+    #[must_use]
+    pub fn after_audit(&self) -> Self {
+        let mut all = self.clone();
+        all.allow.retain(|list| !self.audit.contains(list));
+        all.audit.clear();
         all
     }
 
@@ -173,7 +201,7 @@ impl PermissionLists {
 
     /// Drops the entries for other server names, at a filter chain that serves only `sni`.
     pub fn keep_sni(&mut self, sni: &str) {
-        for lists in [&mut self.deny, &mut self.allow, &mut self.shadow_deny] {
+        for lists in [&mut self.deny, &mut self.allow, &mut self.shadow_deny, &mut self.audit] {
             retain(lists, |entry| entry.sni.as_ref().is_none_or(|asked| asked.value == sni));
         }
     }
@@ -188,7 +216,7 @@ impl PermissionLists {
 
     pub(super) fn without_requests(&self) -> Self {
         let mut all = self.clone();
-        for lists in [&mut all.allow, &mut all.shadow_deny] {
+        for lists in [&mut all.allow, &mut all.shadow_deny, &mut all.audit] {
             retain(lists, |entry| !entry.names_requests());
         }
         for entry in all.deny.iter_mut().flat_map(|list| &mut list.matches) {
@@ -232,6 +260,7 @@ impl<'a> FromIterator<&'a Self> for PermissionLists {
             all.deny.extend_from_slice(&part.deny);
             all.allow.extend_from_slice(&part.allow);
             all.shadow_deny.extend_from_slice(&part.shadow_deny);
+            all.audit.extend_from_slice(&part.audit);
         }
         all
     }

@@ -16,7 +16,7 @@ use ursa_model::{
         mesh_traffic_permission::{DENIAL, PermissionMatch},
     },
     labels::{DISPLAY_NAME, ENV, K8S_NAMESPACE, WORKLOAD, ZONE},
-    service_labels::behind,
+    service_labels::{behind, port_section},
 };
 
 use super::PermissionLists;
@@ -26,6 +26,9 @@ use crate::{
     select::{PolicyRole, is_shadow},
     splits::{RouteSplit, route_splits},
 };
+
+/// The label of a MeshService that names its Kubernetes Service.
+const SERVICE_NAME: &str = "k8s.kuma.io/service-name";
 
 type Service = Arc<ParsedResource<MeshService>>;
 
@@ -95,7 +98,7 @@ pub(crate) fn all(policies: &PolicyIndex, destinations: &DestinationIndex) -> Ve
 /// Returns the labels that all proxies of a service have. A zone does not know the proxies of other zones.
 fn proxy_labels(service: &Service) -> Labels {
     let (resource, selector) = (&service.resource, &service.spec.selector);
-    let own = resource.label("k8s.kuma.io/service-name").map(behind);
+    let own = resource.label(SERVICE_NAME).map(behind);
     let mut labels = resource.labels.clone();
     labels.retain(|key, _| [ZONE, K8S_NAMESPACE, ENV].contains(&key.as_str()) || own.as_ref() == Some(key));
     labels.extend(selector.dataplane_labels.iter().flat_map(|wanted| wanted.match_labels.clone()));
@@ -128,7 +131,9 @@ fn is_known_in(policy: &Resource, zone: Option<&str>) -> bool {
 fn extend(denial: &ParsedPolicy, parent: &Service, split: &RouteSplit<'_>) -> Vec<RoutedDenial> {
     let named = denial.target.as_ref().and_then(|target| target.section_name.clone());
     let named = named.filter(|section| !section.is_empty());
+    let service = parent.resource.label(SERVICE_NAME).unwrap_or_default();
     let is_named = |port: &MeshServicePort, section: &String| match port.target() {
+        _ if *section == port_section(service, port.port) => true,
         TargetPort::Number(number) => *section == number.to_string() || *section == port.section(),
         TargetPort::Name(name) => *section == name,
     };
@@ -146,6 +151,7 @@ fn extend(denial: &ParsedPolicy, parent: &Service, split: &RouteSplit<'_>) -> Ve
         true => entry.clone(),
         false => PermissionMatch {
             spiffe_id: entry.spiffe_id.clone(),
+            workload: entry.workload.clone(),
             sni: entry.sni.clone(),
             ..requests.clone()
         },

@@ -109,7 +109,12 @@ fn decision_depends_on_the_caller_the_path_and_the_protocol() {
         (PlainText, true, KIOSK, Some("/"), "Allowed"),
         (Nobody, true, SHOP, Some("/"), "Closed"),
     ] {
-        let decision = PortAccess::new(&matched, "http", accepts, is_http).decide(AccessCall { id, sni: "", path });
+        let decision = PortAccess::new(&matched, "http", accepts, is_http).decide(AccessCall {
+            id,
+            workload: None,
+            sni: "",
+            path,
+        });
         assert!(
             format!("{decision:?}").starts_with(expected),
             "{accepts:?} {id} {path:?}: {decision:?}"
@@ -151,8 +156,26 @@ fn routed(denial: (&[(&str, &str)], Value), route: (Kind, &[(&str, &str)], Value
     let matched = match_proxy(&policies, &destinations, &proxy, MESH);
     ["web", "metrics"].map(|section| {
         let (lists, path) = (PermissionLists::at(&matched, section), Some(path));
-        assert_eq!(lists.denying(AccessCall { id: SHOP, sni: "", path }).count(), 0);
-        lists.denying(AccessCall { id: KIOSK, sni: "", path }).count() > 0
+        assert_eq!(
+            lists
+                .denying(AccessCall {
+                    id: SHOP,
+                    workload: None,
+                    sni: "",
+                    path
+                })
+                .count(),
+            0
+        );
+        lists
+            .denying(AccessCall {
+                id: KIOSK,
+                workload: None,
+                sni: "",
+                path,
+            })
+            .count()
+            > 0
     })
 }
 

@@ -1,16 +1,16 @@
-//! The counters that a zone exports as metrics. They name a Pod's workload by its ServiceAccount, so one counter can hold several edges.
-//! Invariant: a counter never falls, also when the ledger forgets one of its edges.
-use std::collections::HashMap;
+//! The counters that a zone exports as metrics.
 use std::sync::Arc;
 
-use super::{KEPT, MAX_EDGES, SILENT, TrafficCounters};
+use super::TrafficCounters;
 use crate::counts::CallCounts;
-use crate::edge::{CallingWorkload, TrafficEdge};
+use crate::edge::TrafficEdge;
 
 /// The counts of one edge since its first report.
 #[derive(Clone, Debug)]
 pub struct CumulativeEdgeCounts {
     pub edge: Arc<TrafficEdge>,
+    /// The ServiceAccount of the calling Pods. It is empty for other callers.
+    pub account: String,
     /// Time of the edge's first report, in seconds since 1970.
     pub since: u64,
     pub counts: CallCounts,
@@ -18,53 +18,25 @@ pub struct CumulativeEdgeCounts {
     pub open: u64,
 }
 
-/// Each total, with the time of its last report.
-#[derive(Debug, Default)]
-pub(super) struct Totals(HashMap<Arc<TrafficEdge>, (CumulativeEdgeCounts, u64)>);
-
-/// Returns an edge as metrics name it. `caller` and `account` belong to the proxy that has reported it.
-pub(super) fn exported(edge: &Arc<TrafficEdge>, caller: &CallingWorkload, account: Option<&String>) -> Arc<TrafficEdge> {
-    let mut edge = edge.clone();
-    if let Some(account) = account.filter(|_| edge.from == *caller) {
-        Arc::make_mut(&mut edge).from.workload.clone_from(account);
-    }
-    edge
-}
-
-impl Totals {
-    pub(super) fn add(&mut self, now: u64, edge: Arc<TrafficEdge>, counts: &CallCounts) {
-        let edge = match self.0.len() < MAX_EDGES || self.0.contains_key(&edge) {
-            true => edge,
-            false => Arc::new(TrafficEdge::clone(&edge).into_others()),
-        };
-        let new = |edge: &Arc<TrafficEdge>| CumulativeEdgeCounts {
-            edge: edge.clone(),
-            since: now,
-            counts: CallCounts::default(),
-            open: 0,
-        };
-        let (total, last) = self.0.entry(edge).or_insert_with_key(|edge| (new(edge), now));
-        total.counts.add(counts);
-        *last = now;
-    }
-
-    pub(super) fn forget(&mut self, now: u64) {
-        self.0.retain(|_, (_, last)| *last + KEPT > now);
-    }
-}
-
 impl TrafficCounters {
-    /// Returns a copy of the totals, for metrics.
+    /// Returns a copy of the totals, for metrics. The history lacks the accounts of Pods, so their metrics begin with their first report.
     pub fn totals(&self, now: u64) -> Vec<CumulativeEdgeCounts> {
-        let mut all = self.totals.0.clone();
-        for reporter in self.reporters.values().filter(|reporter| reporter.at + SILENT > now) {
-            for (edge, open) in &reporter.open {
-                if let Some((total, _)) = all.get_mut(&exported(edge, &reporter.caller, reporter.account.as_ref())) {
-                    total.open = total.open.saturating_add(*open);
-                }
-            }
-        }
-        all.into_values().map(|(total, _)| total).collect()
+        let open = self.open(now);
+        let known = self
+            .listed()
+            .filter(|(edge, series)| series.account.is_some() || edge.from.namespace.is_empty());
+        Vec::from_iter(known.map(|(edge, series)| CumulativeEdgeCounts {
+            edge: edge.clone(),
+            account: series.account.clone().unwrap_or_default(),
+            since: series.first,
+            counts: series.total.clone(),
+            open: open.get(edge.as_ref()).copied().unwrap_or(0),
+        }))
+    }
+
+    /// Returns the ServiceAccount of an edge's calling Pods, or an empty text.
+    pub fn account(&self, edge: &TrafficEdge) -> String {
+        self.edges.get(edge).and_then(|series| series.account.clone()).unwrap_or_default()
     }
 }
 
@@ -76,37 +48,26 @@ mod tests {
     use crate::{CalledServicePort, TrafficReport, ledger::ReportingProxy, report::ClusterTraffic};
 
     #[test]
-    fn workloads_sharing_an_account_have_two_edges_and_one_monotonic_counter() {
-        let call = |ledger: &mut TrafficCounters, now: u64, name: &str| {
-            let caller = serde_json::from_value(json!({"zone": "east", "namespace": "shop", "workload": name})).unwrap();
+    fn workloads_that_share_an_account_have_counters_of_their_own() {
+        let mut ledger = TrafficCounters::default();
+        for (number, name) in [(1, "web"), (2, "cart"), (3, "cart")] {
             let source = ReportingProxy {
-                caller,
+                caller: serde_json::from_value(json!({"zone": "east", "namespace": "shop", "workload": name})).unwrap(),
                 account: Some("default".into()),
                 ..ReportingProxy::default()
             };
-            let counts = CallCounts {
-                requests: 5,
-                ..CallCounts::default()
-            };
-            let clusters = vec![ClusterTraffic {
-                name: "web".into(),
-                open: 1,
-                counts,
-            }];
+            let cluster: ClusterTraffic = serde_json::from_value(json!({"name": "db", "open": 1, "counts": {"requests": 5}})).unwrap();
             let report = TrafficReport {
                 name: name.into(),
-                number: now,
-                clusters,
+                number,
+                clusters: vec![cluster],
                 ..TrafficReport::default()
             };
-            ledger.take(now, &source, &report, |_| Some(CalledServicePort::default()));
-            ledger.forget(now);
-            let line = |total: CumulativeEdgeCounts| format!("{} {} {}", total.edge.from, total.counts.requests, total.open);
-            (ledger.edges().count(), String::from_iter(ledger.totals(now).into_iter().map(line)))
-        };
-        let mut ledger = TrafficCounters::default();
-        call(&mut ledger, 1000, "db");
-        assert_eq!(call(&mut ledger, 1001, "agent"), (2, "default.shop 10 2".to_owned()));
-        assert_eq!(call(&mut ledger, 1000 + KEPT, "agent"), (1, "default.shop 15 1".to_owned()));
+            ledger.take(1000, &source, &report, |_| Some(CalledServicePort::default()));
+        }
+        let line = |total: CumulativeEdgeCounts| format!("{} {} {} {}", total.edge.from, total.account, total.counts.requests, total.open);
+        let mut lines = Vec::from_iter(ledger.totals(1000).into_iter().map(line));
+        lines.sort();
+        assert_eq!(lines, ["cart.shop default 10 1", "web.shop default 5 1"]);
     }
 }

@@ -62,6 +62,7 @@ fn callers(lists: &[RbacRule]) -> impl Iterator<Item = CallerMatcher> {
     let caller = |entry @ PermissionMatch { spiffe_id, sni, .. }: &PermissionMatch| CallerMatcher {
         id: spiffe_id.as_ref().map(|id| id.value.clone()).unwrap_or_default(),
         is_prefix: spiffe_id.as_ref().is_none_or(|id| id.kind == SpiffeIdMatchType::Prefix),
+        workload: entry.workload.clone(),
         sni: sni.as_ref().map(|sni| sni.value.clone()),
         request: entry.names_requests().then(|| entry.requests()),
     };

@@ -251,7 +251,9 @@ fn take_handler(chain: &mut FilterChain, plan: &ProxyConfigPlan, is_one_port: bo
         ConnectionHandler::Http(http) => {
             let routes = plan.routes.get(&http.routes);
             let identity = http.remember_caller.then(|| Part::Identity(admission::of_http(routes, &trusted)));
-            identity.into_iter().chain(is_one_port.then(|| take_http(http))).collect()
+            // The manager of plain-text paths stays, because the other chains of a TCP port are replaced one by one.
+            let is_discovered = is_one_port && http.plain_text_paths.is_none();
+            identity.into_iter().chain(is_discovered.then(|| take_http(http))).collect()
         }
     }
 }

@@ -39,6 +39,8 @@ const SPIFFE_ID: &str = "ursa.caller.spiffe_id";
 const SNI: &str = "ursa.caller.sni";
 /// The caller's SPIFFE ID in a CEL expression.
 pub(crate) const CALLER_ID: &str = "connection.uri_san_peer_certificate";
+/// The [subject](ursa_pki::subject) of the caller's certificate in a CEL expression.
+pub(super) const CALLER_SUBJECT: &str = "connection.subject_peer_certificate";
 
 /// Returns the tests of a certificate's joined URIs, of which one must hold. With [`Spelling::Lenient`], a later URI matches too.
 pub(super) fn patterns(id: &SpiffeIdMatch, spelling: Spelling) -> Vec<MatchPattern> {

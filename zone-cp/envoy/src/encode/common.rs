@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use envoy_types::pb::envoy::{
+    config::accesslog::v3::{AccessLogFilter, ExtensionFilter, access_log_filter::FilterSpecifier, extension_filter},
+    extensions::access_loggers::filters::cel::v3::ExpressionFilter,
+};
 use envoy_types::pb::{
     envoy::{
         config::core::v3::{
@@ -26,6 +30,7 @@ use envoy_types::pb::{
     },
     google::protobuf,
 };
+use envoy_types::util::pack_any;
 use ursa_model::kind::mesh_external_service::TlsVersion;
 use ursa_zone_world::addresses::IpAndPort;
 use ursa_zone_xds::message;
@@ -232,5 +237,17 @@ pub(super) fn mesh_tls(
                 validation_context_sds_secret_config: Some(sds(trust)),
             }
         ),)),
+    })
+}
+
+/// Builds the filter of an access log for the entries for which a CEL expression is true.
+pub(super) fn cel_filter(expression: &str) -> AccessLogFilter {
+    message!(AccessLogFilter {
+        filter_specifier: Some(FilterSpecifier::ExtensionFilter(message!(ExtensionFilter {
+            name: "envoy.access_loggers.extension_filters.cel".into(),
+            config_type: Some(extension_filter::ConfigType::TypedConfig(pack_any(message!(ExpressionFilter {
+                expression: expression.to_owned(),
+            })))),
+        }))),
     })
 }

@@ -17,10 +17,11 @@ use ursa_model::kind::{
     caller::{SpiffeIdMatch, SpiffeIdMatchType},
     mesh_traffic_permission::PermissionMatch,
 };
+use ursa_pki::subject;
 use ursa_zone_xds::message;
 
 use super::{
-    caller::{self, CALLER_ID},
+    caller::{self, CALLER_ID, CALLER_SUBJECT},
     outcomes,
 };
 use crate::plan::{
@@ -35,7 +36,7 @@ pub(crate) const MAX_LENGTH: usize = 90_000;
 
 /// Writes a text as a CEL literal that is also safe in a format string.
 fn literal(text: &str) -> String {
-    let escape = |letter: char| match letter.is_ascii_alphanumeric() || "/:._-".contains(letter) {
+    let escape = |letter: char| match letter.is_ascii_alphanumeric() || "/:._-,=".contains(letter) {
         true => letter.to_string(),
         false => format!("\\U{:08x}", u32::from(letter)),
     };
@@ -54,16 +55,25 @@ fn has_path(path: &str) -> String {
     }
 }
 
+/// Builds the CEL condition that the caller's certificate names this workload, or none.
+fn is_workload(name: &str) -> String {
+    let (part, end) = (literal(&subject::containing(name)), subject::NAMES_WORKLOAD);
+    format!("({CALLER_SUBJECT}.contains({part}) || !{CALLER_SUBJECT}.endsWith('{end}'))")
+}
+
 /// Builds the CEL condition that the caller matches one of these lists. Exact SPIFFE IDs go into a
 /// single `in [...]` test, because there may be hundreds.
 fn is_in(lists: &[RbacRule]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
-    for PermissionMatch { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
+    for PermissionMatch {
+        spiffe_id, workload, sni, ..
+    } in lists.iter().flat_map(|list| &list.matches)
+    {
         let path = spiffe_id.as_ref().and_then(SpiffeIdMatch::path_in_any_domain);
         let id = match spiffe_id {
             Some(_) if path.is_some() => path.map(has_path),
             Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{CALLER_ID}.startsWith({})", literal(&id.value))),
-            Some(id) if sni.is_none() => {
+            Some(id) if sni.is_none() && workload.is_none() => {
                 ids.push(literal(&id.value));
                 continue;
             }
@@ -72,7 +82,8 @@ fn is_in(lists: &[RbacRule]) -> String {
         let sni = sni
             .as_ref()
             .map(|sni| format!("connection.requested_server_name == {}", literal(&sni.value)));
-        conditions.extend(id.into_iter().chain(sni).reduce(|id, sni| format!("{id} && {sni}")));
+        let all = id.into_iter().chain(workload.as_deref().map(is_workload)).chain(sni);
+        conditions.extend(all.reduce(|first, second| format!("{first} && {second}")));
     }
     conditions.push(format!("{CALLER_ID} in [{}]", ids.join(",")));
     conditions.join(" || ")

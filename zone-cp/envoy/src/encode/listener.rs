@@ -7,10 +7,7 @@ use envoy_types::{
     pb::{
         envoy::{
             config::{
-                accesslog::v3::{
-                    AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, access_log, access_log_filter::FilterSpecifier,
-                    extension_filter,
-                },
+                accesslog::v3::{AccessLog as LogMessage, access_log},
                 core::v3::{BackoffStrategy, TrafficDirection, TransportSocket, transport_socket},
                 listener::v3::{
                     Filter, FilterChain as ChainMessage, FilterChainMatch, Listener as Message, ListenerFilter, filter, listener_filter,
@@ -18,10 +15,9 @@ use envoy_types::{
                 trace::v3::tracing,
             },
             extensions::{
-                access_loggers::filters::cel::v3::ExpressionFilter,
                 filters::{
                     http::{grpc_stats::v3::FilterConfig as GrpcStats, router::v3::Router},
-                    listener::tls_inspector::v3::TlsInspector,
+                    listener::{http_inspector::v3::HttpInspector, tls_inspector::v3::TlsInspector},
                     network::{
                         http_connection_manager::v3::{
                             HttpConnectionManager, HttpFilter, Rds,
@@ -54,7 +50,7 @@ use ursa_zone_xds::message;
 use super::{
     call_log, caller, choice,
     cluster::ALPN,
-    common::{address, ads, boolean, duration, mesh_tls, metadata, range, uint},
+    common::{address, ads, boolean, cel_filter, duration, mesh_tls, metadata, range, uint},
     connection_filters, defaults, gateway, guard_slot, handshake, on_demand, outcomes, rbac,
 };
 use crate::plan::{
@@ -99,6 +95,16 @@ pub(super) fn encode(name: &str, listener: &ListenerPlan) -> Message {
                 config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(TlsInspector::default()))),
             }))
             .into_iter()
+            .chain(
+                listener
+                    .chains
+                    .iter()
+                    .any(|chain| chain.only_http1)
+                    .then(|| message!(ListenerFilter {
+                        name: "envoy.filters.listener.http_inspector".into(),
+                        config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(HttpInspector::default()))),
+                    }))
+            )
             .chain(listener.first_bytes.iter().flat_map(choice::inspectors))
             .collect(),
         listener_filters_timeout: may_stay_silent.then(|| duration(FIRST_BYTES)),
@@ -140,11 +146,16 @@ fn chain(chain: &FilterChain) -> ChainMessage {
 /// Builds the match that selects a chain's connections. Returns `None` if the chain takes all connections.
 fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
     let by_tls = chain.of_mesh || chain.only_tls || !chain.server_names.is_empty();
-    (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| {
+    let protocols: &[&str] = match chain.only_http1 {
+        true => &["http/1.0", "http/1.1"],
+        false if chain.of_mesh => &[ALPN],
+        false => &[],
+    };
+    (by_tls || chain.only_http1 || !chain.addresses.is_empty() || chain.port.is_some()).then(|| {
         message!(FilterChainMatch {
             destination_port: chain.port.map(|port| uint(port.into())),
             transport_protocol: if by_tls { "tls".into() } else { String::new() },
-            application_protocols: chain.of_mesh.then(|| ALPN.to_owned()).into_iter().collect(),
+            application_protocols: protocols.iter().copied().map(str::to_owned).collect(),
             server_names: chain.server_names.clone(),
             prefix_ranges: chain
                 .addresses
@@ -268,6 +279,7 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
             .iter()
             .map(log)
             .chain(http.counted_as.iter().flat_map(outcomes::of_requests))
+            .chain(http.plain_text_paths.as_ref().map(outcomes::of_other_paths))
             .chain(http.counted_as.as_ref().and_then(|counting| call_log::of_calls(counting, true)))
             .collect(),
         tracing: http.tracing.as_ref().map(tracing),
@@ -322,19 +334,9 @@ fn tag(plan: &SpanTag) -> CustomTag {
 }
 
 fn log(plan: &AccessLog) -> LogMessage {
-    let filter = |expression: &String| {
-        message!(AccessLogFilter {
-            filter_specifier: Some(FilterSpecifier::ExtensionFilter(message!(ExtensionFilter {
-                name: "envoy.access_loggers.extension_filters.cel".into(),
-                config_type: Some(extension_filter::ConfigType::TypedConfig(pack_any(message!(ExpressionFilter {
-                    expression: expression.clone(),
-                })))),
-            }))),
-        })
-    };
     message!(LogMessage {
         name: plan.sink.name.into(),
-        filter: plan.only.as_ref().map(filter),
+        filter: plan.only.as_deref().map(cel_filter),
         config_type: Some(access_log::ConfigType::TypedConfig(plan.sink.message())),
     })
 }

@@ -1,6 +1,8 @@
 //! The access loggers that count each call by its outcome. [`ursa_traffic::outcome`] has the format, and the sidecar reads the counters.
 //! Source: Envoy, `extensions/access_loggers/stats/v3/stats.proto`.
 
+use std::collections::BTreeSet;
+
 use envoy_types::{
     pb::{
         envoy::{
@@ -41,10 +43,10 @@ use ursa_traffic::outcome::{
 use ursa_zone_xds::message;
 
 use super::{
-    common::uint,
+    common::{cel_filter, uint},
     predicate::{act, single},
 };
-use crate::plan::listener::CallStatsPlan;
+use crate::plan::{IpAndPort, listener::CallStatsPlan};
 
 /// The action that a stats logger takes when the value of a counter's tag matches a rule.
 #[derive(Clone, Copy)]
@@ -72,7 +74,28 @@ pub(super) fn of_requests(counted: &CallStatsPlan) -> Vec<AccessLog> {
             value_format: "%DURATION%".into(),
         })
     }));
-    loggers(listener, cluster, pack(calls), only_failures)
+    let calls = message!(AccessLog {
+        filter: other_requests(&counted.except_paths),
+        ..pack(calls)
+    });
+    loggers(listener, cluster, calls, only_failures)
+}
+
+/// Builds the filter for all requests but GET at these paths. Returns `None` without paths.
+fn other_requests(paths: &BTreeSet<String>) -> Option<AccessLogFilter> {
+    // A valid path has no character that CEL or a format string would need escaped.
+    let listed = Vec::from_iter(paths.iter().map(String::as_str)).join("','");
+    (!paths.is_empty()).then(|| cel_filter(&format!("!(request.method == 'GET' && request.url_path in ['{listed}'])")))
+}
+
+/// Builds the logger that counts each refusal of a request beside an inbound's plain-text paths as a failed TLS handshake. At any other
+/// strict port such a request is one, and `ursactl check` and the gates of rollouts read that counter.
+pub(super) fn of_other_paths(socket: &IpAndPort) -> AccessLog {
+    let scope = format!("listener.{}.ssl", socket.to_string().replace(':', "_"));
+    message!(AccessLog {
+        filter: Some(cel_filter(&format!("xds.route_name == '{}'", crate::names::NEEDS_TLS))),
+        ..logger((&scope, 1), "connection_error", Vec::new())
+    })
 }
 
 /// Makes the TCP proxy of an inbound count each connection at its start, because a pool may close none for weeks. Its other loggers

@@ -10,7 +10,10 @@ use envoy_types::{
                     http::rbac::v3::{Rbac as HttpRbac, RbacPerRoute},
                     network::rbac::v3::Rbac as NetworkRbac,
                 },
-                matching::common_inputs::{network::v3::ServerNameInput, ssl::v3::UriSanInput},
+                matching::common_inputs::{
+                    network::v3::ServerNameInput,
+                    ssl::v3::{SubjectInput, UriSanInput},
+                },
             },
             r#type::matcher::v3::HttpRequestHeaderMatchInput,
         },
@@ -28,6 +31,7 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_traffic_permission::PermissionMatch;
+use ursa_pki::subject;
 use ursa_zone_xds::message;
 
 use super::{
@@ -96,11 +100,6 @@ pub(crate) fn denials(permissions: &RbacPlan) -> Any {
 
 /// Builds the RBAC filter that refuses requests which the application would read differently from the guards.
 pub(crate) fn request_check(check: &AmbiguousRequestCheck) -> Any {
-    let not = |predicate| {
-        message!(Predicate {
-            match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
-        })
-    };
     let path = || vec![not(header(":path", ASCII_PATH.into())), header(":path", UNNORMALIZED_PATH.into())];
     let upgrade = || vec![header("upgrade", r"\C*".into()), not(header(":method", "GET".into()))];
     let refused = [
@@ -119,10 +118,14 @@ pub(crate) fn request_check(check: &AmbiguousRequestCheck) -> Any {
     }))
 }
 
-/// Builds the RBAC shadow matcher, which also treats the `shadow_deny` entries as denials. Envoy logs and counts this matcher's decisions,
-/// but does not enforce them.
+/// Builds the RBAC shadow matcher, which also treats the `shadow_deny` entries as denials, and lacks the lists of audits. Envoy logs and
+/// counts this matcher's decisions, but does not enforce them.
 fn shadow(permissions: &RbacPlan) -> Option<Matcher> {
-    (!permissions.shadow_deny.is_empty()).then(|| decisions(permissions, &permissions.shadow_deny, Verdict::Deny))
+    (!permissions.shadow_deny.is_empty() || !permissions.audit.is_empty()).then(|| {
+        let mut locked = permissions.clone();
+        locked.allow.retain(|list| !permissions.audit.contains(list));
+        decisions(&locked, &permissions.shadow_deny, Verdict::Deny)
+    })
 }
 
 /// Builds the matcher that checks, in this order: ambiguous paths, the deny lists, `shadow_deny`, and the allow lists.
@@ -155,6 +158,22 @@ fn matcher(matchers: Vec<FieldMatcher>, otherwise: Verdict) -> Matcher {
         matcher_type: (!matchers.is_empty()).then_some(MatcherType::MatcherList(message!(MatcherList { matchers }))),
         on_no_match: Some(Box::new(action(DEFAULT, otherwise))),
     })
+}
+
+fn not(predicate: Predicate) -> Predicate {
+    message!(Predicate {
+        match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
+    })
+}
+
+/// Builds the condition that the caller's certificate names this workload, or none.
+fn is_workload(name: &str) -> Option<Predicate> {
+    let test = |pattern| single("envoy.matching.inputs.subject", pack_any(SubjectInput::default()), pattern);
+    let names_any = test(MatchPattern::Suffix(subject::NAMES_WORKLOAD.into()));
+    join(
+        vec![test(MatchPattern::Contains(subject::containing(name))), not(names_any)],
+        MatchType::OrMatcher,
+    )
 }
 
 fn header(name: &str, regex: String) -> Predicate {
@@ -192,5 +211,9 @@ fn predicate(entry: &PermissionMatch, spelling: Spelling) -> Option<Predicate> {
     let path = entry
         .request_path()
         .map(|path| header(":path", request_patterns::path(&path, spelling)));
-    join([id, sni, method, path].into_iter().flatten().collect(), MatchType::AndMatcher)
+    let workload = entry.workload.as_deref().and_then(is_workload);
+    join(
+        [id, workload, sni, method, path].into_iter().flatten().collect(),
+        MatchType::AndMatcher,
+    )
 }

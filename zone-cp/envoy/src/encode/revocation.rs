@@ -25,7 +25,7 @@ use ursa_zone_xds::{
     message,
 };
 
-use super::{handshake::MAX_LENGTH, predicate::extension, rbac::action, renewal::shared_script};
+use super::{caller::CALLER_SUBJECT, handshake::MAX_LENGTH, predicate::extension, rbac::action, renewal::shared_script};
 use crate::plan::{FilterExtension, ProxyConfigPlan, listener::ConnectionHandler, permission::RbacPlan};
 
 /// Name of the RBAC action that denies a revoked certificate.
@@ -66,7 +66,7 @@ pub(super) fn before_matcher(permissions: &RbacPlan, others: Matcher) -> Matcher
     message!(Matcher {
         matcher_type: Some(MatcherType::MatcherTree(message!(MatcherTree {
             input: Some(extension("envoy.matching.inputs.subject", pack_any(SubjectInput::default()))),
-            tree_type: Some(TreeType::ExactMatchMap(message!(MatchMap { map }))),
+            tree_type: Some(TreeType::PrefixMatchMap(message!(MatchMap { map }))),
         }))),
         on_no_match: Some(Box::new(message!(OnMatch {
             on_match: Some(on_match::OnMatch::Matcher(Box::new(others))),
@@ -77,11 +77,23 @@ pub(super) fn before_matcher(permissions: &RbacPlan, others: Matcher) -> Matcher
 /// Adds the refusal to a CEL expression of the form `CONDITION ? ALLOWED : DENIED`, which decides at the TLS handshake. If the result
 /// would be too long, the refusal is left to the RBAC filter, which decides at the caller's first byte.
 pub(super) fn before_expression(permissions: &RbacPlan, expression: String) -> String {
-    let extended = permissions.revoked.as_ref().map(|revoked| {
-        let subjects = revoked.subjects.join("','");
-        format!("!(connection.subject_peer_certificate in ['{subjects}']) && {expression}")
+    let tests = permissions.revoked.iter().flat_map(|revoked| {
+        let starts = Vec::from_iter(
+            revoked
+                .subjects
+                .iter()
+                .map(|start| format!("{CALLER_SUBJECT}.startsWith('{start}')")),
+        );
+        // The second form is shorter, but misses a Pod that has a proxy token: its subject goes on with its workload.
+        [
+            starts.join("||"),
+            format!("{CALLER_SUBJECT} in ['{}']", revoked.subjects.join("','")),
+        ]
     });
-    extended.filter(|extended| extended.len() <= MAX_LENGTH).unwrap_or(expression)
+    let extended = tests
+        .map(|test| format!("!({test}) && {expression}"))
+        .find(|extended| extended.len() <= MAX_LENGTH);
+    extended.unwrap_or(expression)
 }
 
 /// Returns a denial for each `allowed` identity that a revoked token may have got. Each further token changes the denial, which closes the
@@ -96,6 +108,7 @@ pub(super) fn denials(permissions: &RbacPlan, allowed: &CallerSet, trusted: &[St
             CallerMatcher {
                 is_prefix: id.is_none(),
                 id: id.unwrap_or_else(|| domain.clone()),
+                workload: None,
                 sni: None,
                 request: Some(format!("revoked {tokens}")),
             }

@@ -65,12 +65,15 @@ pub struct CallStatsPlan {
     pub has_call_log: bool,
     /// Whether the calls count under the `stat_name` of their cluster.
     pub by_stat_name: bool,
+    /// The paths whose GET requests do not count, because they get in even if the port is strict.
+    pub except_paths: BTreeSet<String>,
 }
 
 /// Serializes only the name if there is no call log. The hash of a chain names its filters, and an upgrade must not rename them.
 impl Serialize for CallStatsPlan {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.has_call_log {
+            _ if !self.except_paths.is_empty() => (&self.listener, self.has_call_log, &self.except_paths).serialize(serializer),
             _ if self.by_stat_name => (&self.listener, self.has_call_log).serialize(serializer),
             true => (&self.listener, "call log").serialize(serializer),
             false => self.listener.serialize(serializer),
@@ -177,6 +180,9 @@ pub struct FilterChain {
     /// Whether the chain accepts only connections that begin with TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only_tls: bool,
+    /// Whether the chain accepts only connections that begin with an HTTP/1 request in plain text.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_http1: bool,
     /// The settings for terminating mutual TLS. If absent, the chain does not terminate mesh TLS.
     pub tls: Option<DownstreamTls>,
     /// Terminates TLS from clients outside of the mesh. Never set together with `tls`.
@@ -241,6 +247,7 @@ impl FilterChain {
             takes: None,
             of_mesh: false,
             only_tls: false,
+            only_http1: false,
             tls: None,
             public_tls: None,
             filters: Vec::new(),
@@ -287,6 +294,7 @@ impl ConnectionHandler {
             listener: listener.to_owned(),
             has_call_log,
             by_stat_name: false,
+            except_paths: BTreeSet::new(),
         });
     }
 
@@ -369,6 +377,7 @@ impl HttpConnectionManagerPlan {
             request_headers_timeout: Duration::ZERO,
             logs: Vec::new(),
             counted_as: None,
+            plain_text_paths: None,
             tracing: None,
             public: None,
         }
@@ -458,6 +467,9 @@ pub struct HttpConnectionManagerPlan {
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_as: Option<CallStatsPlan>,
+    /// Set if the manager serves the plain-text paths of the inbound at this socket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plain_text_paths: Option<IpAndPort>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<TracingPlan>,
     /// The additional HTTP settings of a gateway's listener.

@@ -23,9 +23,11 @@ pub struct RbacPlan {
     pub deny: Vec<RbacRule>,
     /// The lists of allowed callers. Each policy rule contributes its `allow` list, followed by its `allowWithShadowDeny` list.
     pub allow: Vec<RbacRule>,
-    /// The `allowWithShadowDeny` lists. Envoy's RBAC shadow matcher reports these callers as denied, but does not block them. If empty, no
-    /// shadow matcher is configured.
+    /// The `allowWithShadowDeny` lists. Envoy's RBAC shadow matcher reports these callers as denied, but does not block them.
     pub shadow_deny: Vec<RbacRule>,
+    /// The lists at the end of `allow` that belong to audits. The shadow matcher lacks them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub audit: Vec<RbacRule>,
     /// The certificates that are denied before any list is tried.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revoked: Option<Arc<RevokedCertificates>>,

@@ -82,16 +82,24 @@ pub(crate) fn guard(title: &str, inbound: &Inbound) -> Built {
 }
 
 impl From<PermissionLists> for RbacPlan {
-    fn from(PermissionLists { deny, allow, shadow_deny }: PermissionLists) -> Self {
+    fn from(
+        PermissionLists {
+            deny,
+            allow,
+            shadow_deny,
+            audit,
+        }: PermissionLists,
+    ) -> Self {
         let rule = |PermissionList { policy, matches }| RbacRule {
             policy: policy.to_string(),
             matches,
         };
-        let [deny, allow, shadow_deny] = [deny, allow, shadow_deny].map(|lists| lists.into_iter().map(rule).collect());
+        let [deny, allow, shadow_deny, audit] = [deny, allow, shadow_deny, audit].map(|lists| lists.into_iter().map(rule).collect());
         Self {
             deny,
             allow,
             shadow_deny,
+            audit,
             ..Self::default()
         }
     }

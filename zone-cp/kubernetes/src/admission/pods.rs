@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{LimitRange, Namespace, Pod, ResourceQuota, Service};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{LimitRange, Namespace, Pod, ResourceQuota, Service},
+};
 use kube::{
-    Api, Client,
+    Api, Client, ResourceExt,
     api::{ListParams, ObjectMeta},
 };
 use tracing::warn;
@@ -13,6 +16,7 @@ use ursa_runtime::{error::ErrorChain, lease::within};
 use super::Refusal;
 use crate::{
     Config,
+    generated::{CRON_JOB, scheduling_cron_job},
     inject::{self, Injection, Sidecar, platform, resources},
     patches::ContainerPatches,
 };
@@ -58,7 +62,10 @@ impl Injector {
         }
         let needs_limit = sidecar.alone_lacks_cpu_limit(pod) && self.requires_cpu_limit(namespace).await;
         let warning = needs_limit.then(|| sidecar.limit_cpu());
-        let mut injection = inject::patch(pod, mesh, &sidecar, &patches).map_err(Refusal::invalid)?;
+        let mut pod = pod.clone();
+        let cron_job = Box::pin(self.cron_job(&pod, namespace)).await?;
+        pod.labels_mut().extend(cron_job.map(|name| (CRON_JOB.to_owned(), name)));
+        let mut injection = inject::patch(&pod, mesh, &sidecar, &patches).map_err(Refusal::invalid)?;
         if let Some(injection) = &mut injection {
             injection.warnings.extend(warning);
             injection.warnings.extend(platform::privilege_warning(&of_namespace, &sidecar));
@@ -70,6 +77,36 @@ impl Injector {
         let found = Api::<Namespace>::all(self.client.clone()).get_opt(name).await;
         let found = found.map_err(|error| Refusal::unavailable(format!("cannot read the namespace; try again: {}", ErrorChain(&error))))?;
         Ok(found.unwrap_or_default().metadata)
+    }
+
+    /// Returns the CronJob from which a Pod's Job was started by hand, as by `kubectl create job --from`. The Pod gets its permissions.
+    async fn cron_job(&self, pod: &Pod, namespace: &str) -> Result<Option<String>, Refusal> {
+        let mut owners = pod.owner_references().iter();
+        let Some(owner) = owners.find(|owner| owner.kind == "Job" && scheduling_cron_job(&owner.name).is_none()) else {
+            return Ok(None);
+        };
+        let job = match Api::<Job>::namespaced(self.client.clone(), namespace)
+            .get_metadata_opt(&owner.name)
+            .await
+        {
+            Ok(job) => job,
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                warn!(
+                    namespace,
+                    job = owner.name,
+                    "may not read the Job: its Pod does not get the permissions of a CronJob"
+                );
+                None
+            }
+            Err(error) => {
+                return Err(Refusal::unavailable(format!(
+                    "cannot read the Job; try again: {}",
+                    ErrorChain(&error)
+                )));
+            }
+        };
+        let mut owners = job.iter().flat_map(ResourceExt::owner_references);
+        Ok(owners.find(|owner| owner.kind == "CronJob").map(|owner| owner.name.clone()))
     }
 
     /// Returns the cluster IP of the Service that sidecars call.

@@ -14,11 +14,13 @@ use ursa_model::{
     kind::mesh_metric::MeshMetric,
     kuma_tags,
     port_protocol::TCP,
+    scrapes::{self, AnnotatedScrapes},
     service_labels::{EXCLUDED_PORT, NOT_READY, POD_PHASE, SECOND_ADDRESS, STARTING, TERMINATING, address_value},
 };
 use ursa_state::StoreView;
 use ursa_zone_world::phase::{self, ProxyPhase};
 
+use super::scrapes::PORT as SCRAPED_PORT;
 use crate::{
     generated::{self, Translation},
     inject::{self, is_gateway, mesh_of},
@@ -31,8 +33,6 @@ use crate::{
 /// Ports of the sidecar, to which the Pod's connections are redirected.
 const INBOUND: u32 = 15006;
 const OUTBOUND: u32 = 15001;
-/// The annotation by which many installations of Prometheus find a Pod's port for metrics.
-const SCRAPED_PORT: &str = "prometheus.io/port";
 /// Maximum number of a Pod's inbounds that no Service leads to. Each costs memory in its sidecar, and in those of its callers.
 const MAX_UNLISTED: usize = 32;
 
@@ -102,19 +102,28 @@ fn bypassing_ports(pod: &Pod, inbounds: &Inbounds, excluded: &[String]) -> Vec<u
 
 /// Adds an inbound for each other port that the Pod declares. Callers reach it only at the Pod's own address. `standby` has the
 /// protocols of the ports that a Service may switch to.
-fn add_unlisted(pod: &Pod, excluded: &[String], standby: &BTreeMap<u32, &str>, view: &StoreView, inbounds: &mut Vec<DataplaneInbound>) {
-    let scraped = pod
+fn add_unlisted(
+    pod: &Pod,
+    excluded: &[String],
+    standby: &BTreeMap<u32, &str>,
+    scrapes: &AnnotatedScrapes,
+    view: &StoreView,
+    inbounds: &mut Vec<DataplaneInbound>,
+) {
+    let annotated = pod
         .annotations()
         .get(SCRAPED_PORT)
         .and_then(|port| port.parse::<std::num::NonZeroU16>().ok());
+    let of_scrapes = scrapes.targets.iter().map(|(port, _)| *port);
+    let scraped = Vec::from_iter(annotated.map(|port| u32::from(port.get())).into_iter().chain(of_scrapes));
     let all = declared(pod).map(|port| (port.container_port.unsigned_abs(), port.name.clone()));
     let limit = inbounds.len() + MAX_UNLISTED;
-    for (port, name) in all.chain(scraped.map(|port| (u32::from(port.get()), None))) {
+    for (port, name) in all.chain(scraped.iter().map(|port| (*port, None))) {
         let is_new = ![INBOUND, OUTBOUND].contains(&port) && inbounds.iter().all(|other| other.port != port);
         if is_new && inbounds.len() < limit && !is_excluded(excluded, port) && !is_of_mesh_metric(view, mesh_of(pod), port) {
             // Two containers may give different ports one name.
             let name = name.filter(|name| inbounds.iter().all(|other| other.name != *name));
-            let is_scrapable = |protocol: &&str| *protocol == "http" || scraped.is_none_or(|scraped| u32::from(scraped.get()) != port);
+            let is_scrapable = |protocol: &&str| *protocol == "http" || !scraped.contains(&port);
             inbounds.push(DataplaneInbound {
                 port,
                 name: name.unwrap_or_default(),
@@ -141,6 +150,7 @@ pub(super) fn of_pod(
     pod: &Pod,
     inbounds: &Inbounds,
     standby: &BTreeMap<u32, &str>,
+    scrapes: &AnnotatedScrapes,
     mut labels: Labels,
     view: &StoreView,
 ) -> Option<Translation> {
@@ -193,7 +203,10 @@ pub(super) fn of_pod(
         let mesh = ResourceKey::mesh_itself(mesh_of(pod)).ok().and_then(|key| view.get(&key));
         // Kuma's sidecar takes mutual TLS only at the ports of Services.
         if !inject::is_of_kuma(pod) && mesh.is_none_or(|mesh| serves_declared_ports(&mesh.labels)) {
-            add_unlisted(pod, &excluded, standby, view, &mut networking.inbound);
+            add_unlisted(pod, &excluded, standby, scrapes, view, &mut networking.inbound);
+        }
+        if !scrapes.targets.is_empty() {
+            labels.extend(scrapes::LABELS.encode(scrapes).into_iter().flatten());
         }
     }
     if !is_ready(pod) && !serves_while_terminating(pod) && networking.inbound.iter().any(DataplaneInbound::is_ready) {

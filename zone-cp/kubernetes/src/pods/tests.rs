@@ -308,7 +308,12 @@ fn pod_or_service_that_becomes_invalid_keeps_its_resources() {
         None
     );
     let wanted = cluster("cart", "192.0.2.1:https", 300).wanted("shop", state.view(), &place);
-    assert_eq!(wanted.ops, []);
+    // The Service's new ports only add labels to its Pod's Dataplane.
+    let [WriteOp::Put(put)] = &wanted.ops[..] else {
+        panic!("{wanted:?}")
+    };
+    let stored = state.view().get(&put.key).unwrap();
+    assert!(*stored.spec.value() == put.spec && stored.labels.iter().all(|(key, value)| put.labels.get(key) == Some(value)));
     let stays = wanted.wrong.values().filter(|(_, why)| why.contains("last valid"));
     assert_eq!(stays.count(), 3, "{wanted:?}");
 }

@@ -1,14 +1,16 @@
-//! Labels each Dataplane with the Services in front of its Pod. A permission that selects such a label follows the Service to its next
-//! release. This module does no I/O.
+//! Labels each Dataplane with the Services in front of its Pod, and with their ports. A permission that selects such a label follows the
+//! Service to its next release. This module does no I/O.
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
-use ursa_model::service_labels::behind;
+use ursa_model::service_labels::{behind, port_behind};
 
 use super::{declared, ports, selects, switch::compare, target};
 
 /// Maximum number of Services in the labels of one Dataplane. A permission for a further one copies its selector.
 const MAX_SERVICES: usize = 64;
+/// Maximum number of ports of Services in the labels of one Dataplane. A permission for a further one names the Pod's port.
+const MAX_PORTS: usize = 96;
 /// The label by which Argo Rollouts tells the releases of one application apart.
 const ROLLOUT_HASH: &str = "rollouts-pod-template-hash";
 /// A Service may select one value of these labels in order to exclude the others.
@@ -25,15 +27,19 @@ impl<'a> Membership<'a> {
 
     /// Returns the labels of a Pod's Dataplane. The next release gets them in advance, so that no call is denied during the switch.
     pub(crate) fn labels(&self, pod: &Pod) -> Vec<(String, String)> {
-        let (selecting, others): (Vec<_>, Vec<_>) = self.0.iter().partition(|(service, _)| selects(service, pod));
+        let (selecting, others): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(|(service, _)| selects(service, pod));
         let has_service = !selecting.is_empty();
         let next = others.into_iter().filter(|(service, current)| {
             may_be_next_release(service, pod, || has_service) && current.is_some_and(|current| program(current) == program(pod))
         });
-        let released = Vec::from_iter(selecting.iter().filter_map(|(service, _)| flagger_apex(service)));
-        let names = selecting.into_iter().chain(next).map(|(service, _)| service.name_any());
-        let all = names.chain(released).take(MAX_SERVICES);
-        all.map(|name| (behind(&name), "true".to_owned())).collect()
+        let released = Vec::from_iter(selecting.iter().filter_map(|(service, _)| Some((flagger_apex(service)?, *service))));
+        let named = selecting.into_iter().chain(next).map(|(service, _)| (service.name_any(), service));
+        let all = Vec::from_iter(named.chain(released).take(MAX_SERVICES));
+        let of_ports = all.iter().flat_map(|(name, service)| {
+            ports(service).filter_map(|port| Some((port_behind(name, port.port.unsigned_abs()), target(pod, port)?.0.to_string())))
+        });
+        let of_services = all.iter().map(|(name, _)| (behind(name), "true".to_owned()));
+        of_services.chain(of_ports.take(MAX_PORTS)).collect()
     }
 }
 
@@ -94,7 +100,11 @@ mod tests {
         let (pay, current) = (service("pay", selector.clone()), pod(selector, "pay", 80));
         let services = Vec::from_iter(more.iter().chain([&pay]));
         let labels = Membership::new(&services, [&current, other].into_iter()).labels(other);
-        labels.into_iter().map(|(key, _)| key.replace(&behind(""), "")).collect()
+        Vec::from_iter(
+            labels
+                .into_iter()
+                .filter_map(|(key, _)| Some(key.strip_prefix(&behind(""))?.to_owned())),
+        )
     }
 
     #[test]

@@ -49,6 +49,7 @@ pub(super) fn authenticate(
         ..MeshSnapshot::default()
     };
     let claims = tokens.authenticate(Some(&mesh), proxy, &dataplane, token, now)?;
+    binding::check_author(&claims, &registered.labels, registrar.in_pods)?;
     if let Some(chosen) = mesh.identities_of(&dataplane).first() {
         let bound = binding::bound_labels(&claims, &registered.labels, registrar.in_pods);
         let tags = identity::unbound_labels(&chosen.spec, &registered.labels, bound.as_deref());

@@ -43,6 +43,8 @@ pub enum ProxyAuthError {
     UnboundLabels { identity: String, tags: Vec<String> },
     #[error("the stored Dataplane is that of an ingress or egress, and the token lacks the tag {0}=enabled")]
     NoZoneProxy(&'static str),
+    #[error("the zone makes the Dataplane of a Pod, so its proxy must not send one")]
+    OwnDataplane,
     #[error("a Dataplane of this name exists, and the token is not valid for it: {0}")]
     Taken(#[source] Box<ProxyAuthError>),
     #[error(

@@ -5,7 +5,7 @@
 use ursa_diagnosis::{CheckFinding, CheckStatus, listed};
 use ursa_model::{
     Labels,
-    labels::{DISPLAY_NAME, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
+    labels::{DISPLAY_NAME, K8S_SERVICE_ACCOUNT, LISTENER_ZONE_EGRESS, LISTENER_ZONE_INGRESS, WORKLOAD},
     relay::TUNNELS,
 };
 use ursa_pki::token::DataplaneClaims;
@@ -32,15 +32,21 @@ pub(super) fn bound_labels(claims: &DataplaneClaims, labels: &Labels, in_pods: b
         return None;
     }
     let mut bound = vec![(WORKLOAD, claims.workload.as_str()), (DISPLAY_NAME, claims.name.as_str())];
-    if in_pods {
-        bound.push((K8S_SERVICE_ACCOUNT, claims.workload.as_str()));
-        bound.extend(claims.name.rsplit_once('.').map(|(_, namespace)| (K8S_NAMESPACE, namespace)));
-    }
+    bound.extend(in_pods.then_some((K8S_SERVICE_ACCOUNT, claims.workload.as_str())));
     bound.retain(|(_, value)| !value.is_empty());
     for (key, values) in &claims.tags {
         bound.extend(values.iter().map(|value| (key.as_str(), value.as_str())));
     }
     Some(bound.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+}
+
+/// Refuses a Dataplane that the sidecar of a Pod has written. Its certificate would name no workload, and so pass for every workload of its
+/// ServiceAccount. The token of a Pod names it as `POD.NAMESPACE`.
+pub(super) fn check_author(claims: &DataplaneClaims, labels: &Labels, in_pods: bool) -> Result<(), ProxyAuthError> {
+    let is_sidecar = in_pods && claims.name.contains('.') && !auth::may_be_egress(claims);
+    (!is_sidecar || !is_written_by_proxy(labels))
+        .then_some(())
+        .ok_or(ProxyAuthError::OwnDataplane)
 }
 
 /// Checks the token of a proxy that sends no Dataplane, and would inherit the role of the stored one.
@@ -103,7 +109,10 @@ mod tests {
         let path = "/{{ .Namespace }}/{{ .ServiceAccount }}/{{ label \"app\" }}";
         let identity = from_value(json!({"spiffeID": {"path": path}, "provider": {"type": "Bundled"}})).unwrap();
         let unbound = |name: &str, lifecycle: &str| {
-            let labels = from_value(json!({K8S_NAMESPACE: "shop", K8S_SERVICE_ACCOUNT: "web", "app": "a", LIFECYCLE: lifecycle})).unwrap();
+            let labels = from_value(
+                json!({ursa_model::labels::K8S_NAMESPACE: "shop", K8S_SERVICE_ACCOUNT: "web", "app": "a", LIFECYCLE: lifecycle}),
+            )
+            .unwrap();
             let claims = DataplaneClaims {
                 name: name.into(),
                 workload: "web".into(),

@@ -160,6 +160,7 @@ impl InsightRecorder {
                 certificate_regenerations: regenerations,
                 issued_backend: svid.secret_name.clone(),
                 supported_backends: trusts,
+                omits_workload: svid.omits_workload,
             });
         });
     }

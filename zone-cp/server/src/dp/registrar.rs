@@ -214,6 +214,8 @@ impl DataplaneRegistrar {
             .map_err(|e| RegistrationError::Syntax(e.to_string()))?
             .unwrap_or_default();
         let key = ResourceKey::new(Kind::Dataplane, &mesh, &name)?;
+        // Only a Pod proves its application.
+        given.remove(ursa_model::application::LABEL);
         // Labels of a phase, a fault or a stand-in that were copied from a stored Dataplane are out of date.
         given.retain(|key, _| key != phase::LABEL && key != labels::STAND_IN && !proxy_faults::is_label(key));
         let mut found = ursa_model::FieldViolations::default();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ursa_model::{
     Kind, Kri, Resource,
     kind::dataplane::{Dataplane, NO_SERVICE_PORT},
+    service_labels::is_pod,
 };
 use ursa_policy::ParsedResource;
 use ursa_state::StoreView;
@@ -35,7 +36,7 @@ pub(crate) fn served_ports(mesh: &MeshSnapshot, proxy: &ParsedResource<Dataplane
         )
     });
     let mut served = Vec::new();
-    for service in services {
+    for service in &services {
         for port in &service.spec.ports {
             let inbounds = proxy
                 .spec
@@ -45,6 +46,25 @@ pub(crate) fn served_ports(mesh: &MeshSnapshot, proxy: &ParsedResource<Dataplane
                 .filter(|inbound| inbound.serves(&port.target()));
             served.extend(inbounds.map(|inbound| (names::inbound(&inbound.section()), service.kri().with_section(port.section()))));
         }
+    }
+    // A port without a Service has the name of the Pod's service, or else that of its workload.
+    let whole = services.iter().find(|service| service.spec.selector.dataplane_ref.is_none());
+    let owner = whole.map_or_else(
+        || Kri {
+            short: Kind::MeshService.descriptor().short.into(),
+            name: proxy.resource.reported_workload().to_owned(),
+            ..proxy.kri()
+        },
+        |service| service.kri(),
+    );
+    for inbound in proxy
+        .spec
+        .networking
+        .inbound
+        .iter()
+        .filter(|inbound| inbound.is_ignored() && is_pod(&proxy.resource))
+    {
+        served.push((names::inbound(&inbound.section()), owner.clone().with_section(inbound.section())));
     }
     served
 }

@@ -23,7 +23,7 @@ pub(super) struct Calls(pub(super) Arc<Mutex<TrafficCounters>>);
 
 /// Returns the metric labels of an edge (a calling workload and a called service), plus the optional label `more` for the outcome. The
 /// caller's zone is left out, because every series of this program already has a zone label.
-fn labels<'a>(edge: &'a TrafficEdge, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
+fn labels<'a>(edge: &'a TrafficEdge, account: &'a str, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
     let own = [
         ("mesh", edge.mesh.as_str()),
         ("service_name", &edge.from.workload),
@@ -35,7 +35,8 @@ fn labels<'a>(edge: &'a TrafficEdge, more: Option<(&'static str, &'a str)>) -> V
         ("service_peer_namespace", &edge.to.namespace),
         ("service_peer_port", &edge.to.port),
     ];
-    own.into_iter().chain(more).collect()
+    let account = (!account.is_empty()).then_some(("service_account", account));
+    own.into_iter().chain(account).chain(more).collect()
 }
 
 /// Returns the sum, count and buckets of a latency histogram. The sum is estimated from the
@@ -125,20 +126,28 @@ impl Collector for Calls {
         for total in totals.iter().filter(|total| total.counts.requests > 0) {
             let (sum, count, buckets) = histogram(&total.counts.latency);
             times
-                .encode_family(&labels(&total.edge, None))?
+                .encode_family(&labels(&total.edge, &total.account, None))?
                 .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }
         for counter in COUNTERS {
             let mut counters = encoder.encode_descriptor(counter.prometheus, counter.help, None, MetricType::Counter)?;
             for total in &totals {
                 for (value, count) in (counter.values)(&total.counts) {
-                    ConstCounter::new(count).encode(counters.encode_family(&labels(&total.edge, Some((counter.attribute, value))))?)?;
+                    ConstCounter::new(count).encode(counters.encode_family(&labels(
+                        &total.edge,
+                        &total.account,
+                        Some((counter.attribute, value)),
+                    ))?)?;
                 }
             }
         }
         let mut open = encoder.encode_descriptor("http_client_open_connections", OPEN_HELP, None, MetricType::Gauge)?;
         for total in &totals {
-            ConstGauge::new(i64::try_from(total.open).unwrap_or(i64::MAX)).encode(open.encode_family(&labels(&total.edge, None))?)?;
+            ConstGauge::new(i64::try_from(total.open).unwrap_or(i64::MAX)).encode(open.encode_family(&labels(
+                &total.edge,
+                &total.account,
+                None,
+            ))?)?;
         }
         Ok(())
     }
@@ -146,15 +155,16 @@ impl Collector for Calls {
 
 /// The Prometheus collector that marks the edges whose calls are refused on purpose, so that alert rules can leave them out.
 #[derive(Debug)]
-pub(super) struct IntendedRefusals(pub(super) Arc<Mutex<BTreeSet<TrafficEdge>>>);
+pub(super) struct IntendedRefusals(pub(super) Arc<Mutex<BTreeSet<TrafficEdge>>>, pub(super) Arc<Mutex<TrafficCounters>>);
 
 impl Collector for IntendedRefusals {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (edges, help) = (self.0.lock().clone(), "1 while the calls are refused on purpose");
         let mut gauges = encoder.encode_descriptor("ursa_client_refused_on_purpose", help, None, MetricType::Gauge)?;
-        edges
-            .iter()
-            .try_for_each(|edge| ConstGauge::new(1_i64).encode(gauges.encode_family(&labels(edge, None))?))
+        edges.iter().try_for_each(|edge| {
+            let account = self.1.lock().account(edge);
+            ConstGauge::new(1_i64).encode(gauges.encode_family(&labels(edge, &account, None))?)
+        })
     }
 }
 

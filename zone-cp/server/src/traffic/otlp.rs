@@ -161,12 +161,14 @@ fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyV
 
 /// Returns the attributes for the data points of one edge (a caller and the service that it calls). They repeat the mesh, zone and workload
 /// of the OTLP resource, because Prometheus does not turn resource attributes into labels by default.
-fn of_callee(TrafficEdge { mesh, from, to }: &TrafficEdge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
+fn of_callee(total: &CumulativeEdgeCounts, more: Option<(&str, &str)>) -> Vec<KeyValue> {
+    let TrafficEdge { mesh, from, to } = &*total.edge;
     let own = [
         ("mesh", mesh.as_str()),
         ("zone", &from.zone),
         ("service.name", &from.workload),
         ("service.namespace", &from.namespace),
+        ("service.account", &total.account),
         ("service.peer.name", &to.name),
         ("service.peer.namespace", &to.namespace),
         ("service.peer.zone", &to.zone),
@@ -237,7 +239,7 @@ fn metrics(totals: &[CumulativeEdgeCounts], now: u64) -> Vec<Metric> {
         ..Metric::default()
     };
     let point = |total: &CumulativeEdgeCounts, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
-        attributes: of_callee(&total.edge, more),
+        attributes: of_callee(total, more),
         start_time_unix_nano: total.since.saturating_mul(NANOS),
         time_unix_nano: now,
         value: Some(number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX))),
@@ -263,7 +265,7 @@ fn metrics(totals: &[CumulativeEdgeCounts], now: u64) -> Vec<Metric> {
     let times = totals.iter().filter(|total| total.counts.requests > 0).map(|total| {
         let (sum, count, buckets) = histogram(&total.counts.latency);
         HistogramDataPoint {
-            attributes: of_callee(&total.edge, None),
+            attributes: of_callee(total, None),
             start_time_unix_nano: total.since.saturating_mul(NANOS),
             time_unix_nano: now,
             count,

@@ -260,6 +260,7 @@ impl ZoneFixture {
         let issued = IssuedSvid {
             secret_name: "kri_mid_default___identity_".into(),
             spiffe_id: id,
+            omits_workload: false,
             chain_pem: svid.cert_chain_pem,
             key_pem: svid.key_pem,
             serial: svid.serial,

@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     kind::{
-        caller::{CallerMatch, SniMatch, SpiffeIdMatch},
+        caller::{CallerMatch, SniMatch, SpiffeIdMatch, SpiffeIdMatchType},
         mesh_http_route::HttpMethod,
     },
+    labels::is_label_value,
     validate::FieldViolations,
 };
 
@@ -20,6 +21,10 @@ pub struct PermissionMatch {
     /// Matches the identity in the caller's certificate.
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<SpiffeIdMatch>,
+    /// Narrows `spiffeID` to the Pods of one workload, such as `cart-blue`, or of all releases of an application, such as `cart`. A
+    /// certificate that names no workload still matches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<String>,
     /// Matches the server name (SNI) that the caller requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sni: Option<SniMatch>,
@@ -68,6 +73,17 @@ impl PermissionMatch {
         }
     }
 
+    /// Describes the matched callers for display, such as `spiffe://a/ns/shop/sa/default (web)` or `spiffe://a/*`. The text is empty without
+    /// a `spiffeID`.
+    pub fn identity(&self) -> String {
+        let mut text = self.spiffe_id.as_ref().map_or_else(String::new, |id| match id.kind {
+            SpiffeIdMatchType::Exact => id.value.clone(),
+            SpiffeIdMatchType::Prefix => format!("{}*", id.value),
+        });
+        text.extend(self.workload.as_ref().map(|workload| format!(" ({workload})")));
+        text
+    }
+
     /// Whether the entry has a condition on the method, path or gRPC call. A proxy can check these only on an HTTP inbound.
     pub fn names_requests(&self) -> bool {
         self.method.is_some() || self.path.is_some() || self.grpc.is_some()
@@ -112,6 +128,16 @@ impl PermissionMatch {
         } else if self.names_callers() {
             self.caller().validate(at, out);
         }
+        match &self.workload {
+            Some(_) if self.spiffe_id.is_none() => out.add(format!("{at}.workload"), "needs 'spiffeID', which names the namespace"),
+            Some(name) if name.is_empty() || !is_label_value(name) => {
+                out.add(
+                    format!("{at}.workload"),
+                    "must be the name of a workload, without its namespace, such as cart",
+                );
+            }
+            _ => {}
+        }
         if let Some(Err(why)) = self.path.as_ref().map(RequestPathMatch::check) {
             out.add(format!("{at}.path.value"), why);
         }
@@ -138,7 +164,7 @@ impl PermissionMatch {
 
 impl RequestPathMatch {
     /// Rejects a value that no normalized path can match, because a deny entry with that value would have no effect.
-    pub(super) fn check(&self) -> Result<(), &'static str> {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         let value = &self.value;
         if !value.starts_with('/') {
             Err("must begin with a slash")
