@@ -3,6 +3,7 @@
 pub(crate) mod helm;
 pub(crate) mod kubectl;
 pub(crate) mod login;
+pub(crate) mod monitors;
 pub(crate) mod namespaces;
 pub(crate) mod pods;
 pub(crate) mod protocols;

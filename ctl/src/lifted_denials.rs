@@ -25,6 +25,7 @@ pub(crate) fn warning(stored: &Value, next: Option<&Value>) -> Option<String> {
     let describe = |entry: &PermissionMatch| {
         let words = [
             entry.spiffe_id.as_ref().map(|id| id.value.clone()),
+            entry.workload.as_ref().map(|name| format!("({name})")),
             entry.sni.as_ref().map(|sni| sni.value.clone()),
             Some(entry.requests()),
         ];

@@ -264,11 +264,11 @@ fn decision(permission: &Value) -> Cell {
 fn caller(entry: &PermissionMatch) -> String {
     let name = match &entry.spiffe_id {
         None => "*".to_owned(),
-        Some(id) if id.kind == SpiffeIdMatchType::Prefix => format!("{}*", id.value),
+        Some(id) if id.kind == SpiffeIdMatchType::Prefix => entry.identity(),
         Some(id) => match Vec::from_iter(id.value.split('/').skip(3))[..] {
             ["workload", name] => name.to_owned(),
-            ["ns", namespace, "sa", account] => format!("{account}.{namespace}"),
-            _ => id.value.clone(),
+            ["ns", namespace, "sa", account] => format!("{}.{namespace}", entry.workload.as_deref().unwrap_or(account)),
+            _ => entry.identity(),
         },
     };
     match entry.requests() {

@@ -1,4 +1,5 @@
 //! Runs `kubectl` for one of its contexts, and reads the objects that it prints.
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -175,6 +176,25 @@ impl Cluster {
         let all = format!("--all-namespaces={}", namespace.is_empty());
         let output = self.kubectl(namespace, &["get", kinds, &all, "--selector", selector, "--output=json"], "")?;
         decode::<List<T>>(&output).map(|list| list.items)
+    }
+
+    /// Returns the names of the cluster's CRDs and APIServices. Discovery would fail whenever one APIService is down.
+    pub(crate) fn extensions(&self) -> Result<BTreeSet<String>> {
+        let names = self.kubectl("", &["get", "customresourcedefinitions,apiservices", "--output=name"], "")?;
+        Ok(names.lines().filter_map(|line| Some(line.split_once('/')?.1.to_owned())).collect())
+    }
+
+    /// Lists the objects of those `kinds` that are among the `installed` [extensions](Self::extensions).
+    pub(crate) fn all_installed<T: DeserializeOwned>(
+        &self,
+        installed: &BTreeSet<String>,
+        namespace: &str,
+        kinds: &[&str],
+    ) -> Result<Vec<T>> {
+        match Vec::from_iter(kinds.iter().copied().filter(|kind| installed.contains(*kind))).join(",") {
+            kinds if kinds.is_empty() => Ok(Vec::new()),
+            kinds => self.all_of(namespace, &kinds, ""),
+        }
     }
 
     pub(crate) fn apply(&self, namespace: &str, object: &impl Serialize) -> Result<()> {

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::BlockingClient;
 use ursa_ctl_client::error::Result;
 use ursa_diagnosis::hazards::{LOCKED, UNLOCKED};
+use ursa_diagnosis::suggest::MONITOR;
 use ursa_model::hash::hashed;
 use ursa_model::labels::{EFFECT, ENV, K8S_NAMESPACE, KUBERNETES, LISTENER_ZONE_EGRESS, POLICY_ROLE, ZONE};
 
@@ -152,7 +153,12 @@ pub(crate) fn id_prefixes(trusts: &[Value], mesh: &str, zone: Option<&str>) -> B
 
 /// Whether `add` and `lock` leave a policy alone: it is the user's own, or of an interrupted `uninstall`.
 pub(crate) fn is_foreign(policy: &Value) -> bool {
-    ["", LEAVING].contains(&label(policy, UNLOCKED))
+    ["", LEAVING].contains(&label(policy, UNLOCKED)) && !is_for_scrapes(policy)
+}
+
+/// Whether `add` or `lock` has written a MeshTLS in order to pass scrapes.
+pub(crate) fn is_for_scrapes(policy: &Value) -> bool {
+    !label(policy, MONITOR).is_empty()
 }
 
 /// Whether `add`, `lock` or `uninstall` has written a policy in order to let callers in.

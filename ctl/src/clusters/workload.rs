@@ -98,6 +98,11 @@ impl Workload {
         })
     }
 
+    pub(crate) fn service_account(&self) -> &str {
+        let named = self.template().and_then(|pod| pod.spec.as_ref()?.service_account_name.as_deref());
+        named.filter(|name| !name.is_empty()).unwrap_or("default")
+    }
+
     /// Whether the label of the Pod template asks for sidecars, or refuses them.
     pub(crate) fn asks_for_sidecar(&self) -> Option<bool> {
         pods::injection(self.template()?.metadata.as_ref()?.labels.as_ref()?.get(INJECTION)?)

@@ -17,6 +17,7 @@ use ursa_model::labels::MESH;
 use super::apply::{DryRun, warnings};
 use crate::access::MeshArgs;
 use crate::clusters::kubectl::{Cluster, Object, unknown};
+use crate::clusters::monitors::MonitoredScrapes;
 use crate::clusters::pods::{self, INJECTION, asks_for_sidecar, has_sidecar};
 use crate::clusters::protocols::Ports;
 use crate::clusters::restarts::Restarts;
@@ -59,6 +60,8 @@ struct Addition {
     ports: Ports,
     /// Whether the policies that open the namespace must be written.
     opens: bool,
+    /// The MeshTLS that pass the scrapes of monitors. Without them, `lock` would take Prometheus for a caller that needs the whole port.
+    scrapes: Vec<Value>,
 }
 
 impl Addition {
@@ -125,7 +128,10 @@ impl AddNamespacesArgs {
                 }
                 .permissive(&mesh, state)
             });
-            tls.flat_map(|tls| [unlocked::permission_beside(&tls, &callers), tls]).collect()
+            let scrapes = all.iter().flat_map(|one| one.scrapes.iter().cloned());
+            tls.flat_map(|tls| [unlocked::permission_beside(&tls, &callers), tls])
+                .chain(scrapes)
+                .collect()
         };
         let mut risks: Vec<String> = Vec::new();
         for one in &all {
@@ -259,7 +265,15 @@ impl AddNamespacesArgs {
             let pod = pod.map_err(|error| advised(error).about(format!("{} cannot get a sidecar", workload.title())))?;
             require(has_sidecar(&pod), "the zone gives Pods no sidecars: `ursactl check` says why")?;
         }
+        let read_scrapes = || MonitoredScrapes::read(&cluster, &cluster.extensions()?, scope, mesh);
+        let scrapes = (opens && helm::major_minor(&zone.version) >= (0, 8)).then(read_scrapes).transpose();
+        let scrapes = scrapes.inspect_err(|error| warn(&format!("cannot read PodMonitors and ServiceMonitors: {error}")));
         Ok(Addition {
+            scrapes: scrapes
+                .into_iter()
+                .flatten()
+                .flat_map(|scrapes| scrapes.policies.into_values())
+                .collect(),
             ports: Ports::read(&cluster, namespace, reads_names && helm::major_minor(&zone.version) >= (0, 7))?,
             cluster,
             zone: zone.name,

@@ -1,14 +1,12 @@
 //! `ursactl allow`: writes the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
 use clap::Args;
-use ursa_ctl_client::client::BlockingClient;
-use ursa_ctl_client::contexts::SavedContext;
-use ursa_ctl_client::error::{Error, FailureExitCode, Result};
+use serde_json::Value;
+use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
-use ursa_diagnosis::why::pair::CallerServicePermissions;
 
 use super::pair::{self, AllowDenyFlags, PairChange};
-use crate::clusters::kubectl::{Cluster, Object};
-use crate::clusters::workload::{KINDS, Workload};
+use crate::clusters::waiting::require;
+use crate::kinds::part;
 use crate::terminal::{note, warn};
 use crate::wait::Until;
 
@@ -20,81 +18,44 @@ pub struct AllowArgs {
     /// The service, as [ZONE/]NAME[.NAMESPACE][:PORT]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     service: String,
+    /// For `outside`: allow only GET requests for this path, such as /metrics
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    path: Option<String>,
     #[command(flatten)]
     pub flags: AllowDenyFlags,
 }
 
 impl AllowArgs {
-    fn policies(&self, client: &mut BlockingClient, mesh: &str, caller: &str, not_running: bool) -> Result<CallerServicePermissions> {
-        pair::policies(
-            client,
-            mesh,
-            &[caller, &self.service],
-            &format!("deny=false&notRunning={not_running}"),
-        )
-    }
-
-    /// Returns the permissions for a workload that has no Pod now, such as a CronJob. Returns `None` if no known cluster has it.
-    fn policies_of_idle(
-        &self,
-        client: &mut BlockingClient,
-        mesh: &str,
-        context: &SavedContext,
-    ) -> Result<Option<CallerServicePermissions>> {
-        let (named_zone, caller) = self.caller.split_once('/').unwrap_or(("", &self.caller));
-        let Some((name, namespace)) = caller.rsplit_once('.') else {
-            return Ok(None);
-        };
-        let mut found: Option<CallerServicePermissions> = None;
-        for (zone, cluster) in context
-            .clusters
-            .iter()
-            .filter(|(zone, _)| ["", zone.as_str()].contains(&named_zone))
-        {
-            let all =
-                Cluster::named(cluster).and_then(|cluster| cluster.all_of::<Workload>(namespace, &format!("{KINDS},cronjobs.batch"), ""));
-            let all = all.inspect_err(|error| warn(&format!("cannot look for {caller} in {zone}: {error}")));
-            let Some(workload) = all.into_iter().flatten().find(|one| one.name() == name) else {
-                continue;
-            };
-            let account = workload
-                .template()
-                .and_then(|pod| pod.spec.as_ref()?.service_account_name.as_deref());
-            let account = account.unwrap_or("default");
-            let own = self.policies(client, mesh, &format!("{zone}/{account}.{namespace}"), true)?;
-            let all = found.get_or_insert_default();
-            all.items.extend(own.items);
-            all.denied_by.extend(own.denied_by);
-            all.denial.extend(own.denial);
-            all.widens |= own.widens;
-            all.warnings.extend(own.warnings);
-            all.warnings.extend((account != name).then(|| {
-                format!(
-                    "this applies to all Pods of {namespace} with the ServiceAccount {account}, which {} has",
-                    workload.title()
-                )
-            }));
-        }
-        Ok(found)
-    }
-
     pub fn run(&self) -> Result<()> {
         let [caller, service] = [&self.caller, &self.service].map(|name| self.flags.namespace.qualify(name));
         self.flags.output.reserve_stdout();
-        let flags = self.flags.clone();
-        Self { caller, service, flags }.write()
+        Self {
+            caller,
+            service,
+            ..self.clone()
+        }
+        .write()
     }
 
     fn write(&self) -> Result<()> {
-        let Self { caller, service, flags } = self;
+        let Self {
+            caller,
+            service,
+            path,
+            flags,
+        } = self;
         let context = flags.place.access.resolve()?;
         let (mut client, mesh) = flags.place.open_with(&context)?;
-        let found = match self.policies(&mut client, &mesh, caller, flags.not_running) {
-            Err(error) if error.exit() == FailureExitCode::Failed && !caller.starts_with("spiffe:") => {
-                self.policies_of_idle(&mut client, &mesh, &context)?.ok_or(error)?
-            }
-            found => found?,
-        };
+        let query = path
+            .as_ref()
+            .map_or("deny=false".to_owned(), |path| format!("deny=false&path={}", part(path)));
+        let found = flags.policies(&mut client, &mesh, &context, &[caller, service], &query)?;
+        // An older control plane ignores the path, and would open the whole port.
+        let is_narrow = |policy: &Value| policy.pointer("/spec/rules/0/default/plainTextPaths").is_some();
+        require(
+            path.is_none() || found.items.iter().all(is_narrow),
+            "--path needs a control plane of Ursa 0.8 or later",
+        )?;
         found
             .warnings
             .iter()
@@ -121,7 +82,8 @@ impl AllowArgs {
             put: if found.widens { &[] } else { &found.items },
             lifted: &found.denial,
         };
-        let written = change.write(&mut client, &format!("allows the calls of {caller} to {service}"))?;
+        let calls = path.as_ref().map_or("calls".to_owned(), |path| format!("GET requests for {path}"));
+        let written = change.write(&mut client, &format!("allows the {calls} of {caller} to {service}"))?;
         flags.output.print(change.put)?;
         if found.widens {
             note(&format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use ursa_ctl_client::client::BlockingClient;
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 
@@ -50,18 +51,18 @@ impl DenyArgs {
     }
 
     fn write_or_lift(&self) -> Result<()> {
-        let (mut client, mesh) = self.flags.place.open()?;
+        let context = self.flags.place.access.resolve()?;
+        let (mut client, mesh) = self.flags.place.open_with(&context)?;
         let names = Vec::from_iter([Some(self.caller.as_str()), self.service.as_deref()].into_iter().flatten());
         match self.lift {
             true => self.lift(&mut client, &mesh, &names),
-            false => self.write(&mut client, &mesh, &names),
+            false => self.write(&mut client, &mesh, &context, &names),
         }
     }
 
-    fn write(&self, client: &mut BlockingClient, mesh: &str, names: &[&str]) -> Result<()> {
+    fn write(&self, client: &mut BlockingClient, mesh: &str, context: &SavedContext, names: &[&str]) -> Result<()> {
         let Self { caller, flags, .. } = self;
-        let deny = if self.service.is_some() { "deny=true&" } else { "" };
-        let found = pair::policies(client, mesh, names, &format!("{deny}notRunning={}", flags.not_running))?;
+        let found = flags.policies(client, mesh, context, names, if self.service.is_some() { "deny=true" } else { "" })?;
         found.warnings.iter().for_each(|warning| warn(warning));
         if let Some(shared) = pair::shared_identity(&found, caller) {
             if !self.force && !flags.dry_run {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_api::inspect::{InspectedInboundRules, InspectedRule, InspectedRules, LayoutPort, ProxyLayout, ResourceMeta};
 use ursa_ctl_client::client::{BlockingClient, MAX_PAGE_SIZE, typed};
 use ursa_ctl_client::error::{Error, Result};
-use ursa_model::kind::{caller::SpiffeIdMatchType, dataplane_insight::DataplaneInsight, mesh_traffic_permission::PermissionMatch};
+use ursa_model::kind::{dataplane_insight::DataplaneInsight, mesh_traffic_permission::PermissionMatch};
 use ursa_model::on_demand::LoadedServices;
 
 use super::get::{ListOptions, show};
@@ -243,8 +243,7 @@ fn caller(entry: &Value) -> String {
         return entry.to_string();
     };
     let identity = match &access.spiffe_id {
-        Some(id) if id.kind == SpiffeIdMatchType::Prefix => format!("{}*", id.value),
-        Some(id) => id.value.clone(),
+        Some(_) => access.identity(),
         None if access.sni.is_some() => json!(access.caller()).to_string(),
         None => "everybody".to_owned(),
     };

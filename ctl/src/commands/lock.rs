@@ -2,48 +2,40 @@
 //!
 //! A caller without a sidecar has no identity, so a port that it calls stays open to its whole cluster. That includes callers with a
 //! sidecar, so that the caller can get one later and lose no call.
-//! Invariant: nobody can call after `lock` who could not before.
+//! Invariant: nobody can call after `lock` who could not before, but for the scrapes that its plan lists.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 use ursa_ctl_client::client::{ApiResponse, BlockingClient};
 use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
-use ursa_diagnosis::suggest::{SuggestionsBody, UNLOCKED};
+use ursa_diagnosis::suggest::UNLOCKED;
 use ursa_model::labels::{K8S_NAMESPACE, ZONE};
-use ursa_traffic::ledger::RECENT_SECONDS;
 
+use self::calls::{MIN_RECORDING, MIN_WINDOW, REPORT_DELAY, RecordedCalls, age, window_within};
 use self::changes::{Changes, Facts};
 use self::cluster::Inventory;
 use super::apply::DryRun;
 use super::rollout::{GATES, Watch};
 use crate::access::MeshArgs;
 use crate::clusters::kubectl::unknown;
-use crate::clusters::unlocked::{self, ADDING, Scope, is_opening, reference};
+use crate::clusters::unlocked::{self, ADDING, RECORDING, Scope, is_for_scrapes, is_opening, reference};
 use crate::clusters::waiting::require;
-use crate::durations::{self, in_words};
+use crate::durations::in_words;
 use crate::kinds::part;
 use crate::resource::{label, meta};
 use crate::terminal::{confirm, note, print, print_data, warn};
 use crate::wait::{Until, Wait, duration};
 
+pub(super) mod audit;
+mod calls;
 mod changes;
 mod cluster;
-
-/// A call is counted up to this many seconds after it was made.
-const REPORT_DELAY: u64 = 20;
-/// Minimum number of seconds for which calls are recorded. It covers callers with the usual period of a minute.
-const MIN_RECORDING: u64 = 120;
-/// Minimum value of `--window`, in seconds.
-const MIN_WINDOW: u64 = 30;
-/// Maximum number of waits for [`MIN_RECORDING`]. Another one is needed if a zone loses its calls meanwhile.
-const MAX_WAITS: usize = 3;
-const HOUR: u64 = 3600;
+mod routes;
 
 #[derive(Args, Clone, Debug)]
 pub struct LockNamespaceArgs {
@@ -53,10 +45,13 @@ pub struct LockNamespaceArgs {
     /// Also cut off the callers without a sidecar, except the API server
     #[arg(long)]
     strict: bool,
+    /// Refuse nobody yet: write the permissions, and report in `traffic` and `check` whom the lock would refuse
+    #[arg(long, conflicts_with_all = ["bake", "ignore"])]
+    audit: bool,
     /// The context of kubectl that reaches a zone [default: the one that `install` has saved, or the zone's name]
     #[arg(long, value_name = "ZONE=CONTEXT")]
     cluster: Vec<String>,
-    /// Lock even if a cluster cannot be read. Its quiet webhooks, Ingresses and load balancers may be cut off
+    /// Lock even if a cluster cannot be read. Its quiet webhooks, routes, load balancers and scrapes may be cut off
     #[arg(long)]
     allow_unchecked: bool,
     /// Time window of the calls, at most 7d
@@ -77,59 +72,6 @@ pub struct LockNamespaceArgs {
     pub place: MeshArgs,
 }
 
-/// Returns the longest window that has no call from before `age` seconds. The control plane rounds long windows up to minutes or hours.
-fn window_within(age: u64) -> u64 {
-    match age.saturating_sub(REPORT_DELAY) {
-        age if age <= RECENT_SECONDS => age,
-        age if age <= 6 * HOUR => age.saturating_sub(120).max(RECENT_SECONDS),
-        age => (age - 2 * HOUR).max(6 * HOUR - 120),
-    }
-}
-
-/// Returns the seconds since a resource was written.
-fn age(resource: &Value) -> u64 {
-    let age = durations::parse(meta(resource).modification_time).map(|time| (OffsetDateTime::now_utc() - time).whole_seconds());
-    age.and_then(|age| age.try_into().ok()).unwrap_or(0)
-}
-
-fn suggestions(client: &mut BlockingClient, mesh: &str, window: u64) -> Result<SuggestionsBody> {
-    let found: SuggestionsBody = client.read_as(&format!("/meshes/{}/_suggestions/permissions?window={window}s", part(mesh)))?;
-    if let Some(missing) = found.missing.first() {
-        let (zone, reason) = (&missing.zone, &missing.reason);
-        return Err(Error::failed(format!(
-            "the callers in zone {zone} are not known: {reason}. Try again when that zone is back"
-        )));
-    }
-    require(
-        found.suggestions.outside.is_some(),
-        "the control plane is too old to see all callers: upgrade it",
-    )?;
-    Ok(found)
-}
-
-/// Returns the suggestions once they rest on enough calls. `age` is the number of seconds since the namespace was opened.
-fn recorded(client: &mut BlockingClient, mesh: &str, window: u64, age: u64) -> Result<(SuggestionsBody, u64)> {
-    let (needed, mut waited) = (MIN_RECORDING.min(window + REPORT_DELAY), 0);
-    for _ in 0..=MAX_WAITS {
-        let seen = suggestions(client, mesh, window)?;
-        let missing = missing_seconds(needed, window, age + waited, seen.seconds);
-        if missing == 0 {
-            return Ok((seen, waited));
-        }
-        note(&format!("Recording calls for {missing} more seconds."));
-        std::thread::sleep(Duration::from_secs(missing));
-        waited += missing;
-    }
-    Err(Error::failed(format!(
-        "a zone keeps losing its calls before it has {needed} seconds of them: `ursactl check` says why"
-    )))
-}
-
-/// Returns for how many more seconds calls must be recorded. `known` is the time for which all zones know the calls of the window.
-fn missing_seconds(needed: u64, window: u64, age: u64, known: u64) -> u64 {
-    needed.saturating_sub(age).max(needed.min(window).saturating_sub(known))
-}
-
 impl LockNamespaceArgs {
     pub fn run(&self) -> Result<()> {
         let context = self.place.access.resolve()?;
@@ -141,59 +83,122 @@ impl LockNamespaceArgs {
             .find(|(_, cluster)| *cluster == zone)
             .map_or(zone, |(zone, _)| zone.as_str());
         require(!namespace.is_empty(), "name a namespace")?;
-        let window = self.window.as_secs();
         require(
-            window >= MIN_WINDOW,
+            self.window.as_secs() >= MIN_WINDOW,
             "--window must be at least 30s, because proxies report calls with a delay",
         )?;
         let named = Scope { zone, namespace };
         let mut stored = unlocked::list(&mut client, &mesh, "meshtlses")?;
         stored.extend(unlocked::list(&mut client, &mesh, "meshtrafficpermissions")?);
-        let opening = Vec::from_iter(stored.iter().filter(|one| is_opening(one) && includes(named, Scope::of(one))));
-        let Some(youngest) = opening.iter().copied().map(age).min() else {
-            return self.confirm_locked(&mut client, &context, &mesh, named, &stored);
-        };
-        if let Some(unfinished) = opening.iter().find(|one| label(one, UNLOCKED) == ADDING) {
+        let marked = Vec::from_iter(
+            stored
+                .iter()
+                .filter(|one| !label(one, UNLOCKED).is_empty() && includes(named, Scope::of(one))),
+        );
+        if let Some(unfinished) = marked.iter().find(|one| label(one, UNLOCKED) == ADDING) {
             let zone = Scope::of(unfinished).zone;
             return Err(Error::failed(format!(
                 "`ursactl add {zone}/{namespace}` has not finished: run it again"
             )));
         }
-        let scopes = BTreeSet::from_iter(opening.iter().copied().map(Scope::of));
-        let inventories = self.read_clusters(&scopes, &context, &stored, &mesh)?;
-        let is_recording = opening.iter().any(|one| label(one, UNLOCKED) == unlocked::RECORDING);
-        let (seen, waited) = recorded(&mut client, &mesh, window, if is_recording { youngest } else { MIN_RECORDING })?;
-        let trusts = unlocked::list(&mut client, &mesh, "meshtrusts")?;
+        let is_recording = marked.iter().any(|one| label(one, UNLOCKED) == RECORDING);
         require(
-            !trusts.is_empty(),
-            "the mesh has no certificates, so no permission applies: `ursactl check` says why",
+            is_recording || !self.audit,
+            format!(
+                "--audit needs a namespace that `ursactl add` has opened, and {} is none",
+                self.namespace
+            ),
         )?;
-        let mut changes = Changes::default();
-        for (scope, inventory) in &inventories {
-            // While `add` ran, the namespace's own Pods called without sidecars. These calls must keep no port open.
-            let own = opening.iter().copied().filter(|one| Scope::of(one) == *scope);
-            let since = own.map(age).fold(MIN_WINDOW + REPORT_DELAY, u64::max);
-            let recent = suggestions(&mut client, &mesh, window.min(window_within(since)))?.suggestions;
-            changes.add(&Facts {
-                scope: *scope,
-                stored: &stored,
-                seen: &seen.suggestions,
-                outside: &recent.outside.unwrap_or_default(),
-                inventory,
-                prefixes: &unlocked::id_prefixes(&trusts, &mesh, Some(scope.zone)),
-                is_strict: self.strict,
+        // A zone that is locked already waits until no other is being added.
+        let is_due = |one: &&Value| !is_recording || label(one, UNLOCKED) == RECORDING || (is_opening(one) && !self.audit);
+        let scopes = BTreeSet::from_iter(marked.iter().copied().filter(is_due).map(Scope::of));
+        if scopes.is_empty() {
+            return self.confirm_locked(&mut client, &context, &mesh, named, &stored);
+        }
+        let inventories = self.read_clusters(&scopes, &context, &stored, &mesh)?;
+        let mut changes = self.plan(&mut client, &mesh, &stored, &inventories)?;
+        if marked.iter().any(|one| audit::is_audit(one)) {
+            let audits = audit::running(&mut client, &mesh)?;
+            let own = audits.iter().filter(|one| {
+                scopes.contains(&Scope {
+                    zone: &one.zone,
+                    namespace: &one.namespace,
+                })
             });
+            let edges = own.flat_map(|audit| &audit.would_refuse).filter(|edge| !edge.from.is_outside());
+            changes
+                .since_audit
+                .extend(edges.map(|edge| format!("{}: {} in {}", edge.to, edge.from, edge.from.zone)));
         }
         let changes_proxies = changes.changes_proxies();
         let marks = inventories
             .iter()
             .filter_map(|(scope, inventory)| missing_mark(*scope, inventory, &stored, &mesh));
-        changes.put.extend(marks);
-        let expected = if is_recording {
-            window.min(youngest + waited)
+        changes.put.extend(marks.filter(|_| !self.audit));
+        if self.dry_run.is_on() {
+            let deletion = |one: &Value| format!("# ursactl delete {} {} --mesh {mesh} --wait=all\n", meta(one).kind, meta(one).name);
+            let deletions: String = changes.delete.iter().map(deletion).collect();
+            return print_data(&(changes.summary("# ") + &unlocked::documents(&changes.put)? + &deletions));
+        }
+        print(&changes.summary(""))?;
+        if self.audit {
+            return self.begin_audit(&mut client, namespace, &changes.put);
+        }
+        if changes_proxies {
+            self.roll_out(&mut client, &mesh, &scopes, &changes)?;
         } else {
-            seen.seconds
-        };
+            write(&mut client, &changes.put)?;
+        }
+        in_effect(&mut client, namespace)?;
+        note(&changes.verdict(&self.namespace));
+        Ok(())
+    }
+
+    /// Waits for enough calls, and returns the changes for all zones.
+    fn plan(&self, client: &mut BlockingClient, mesh: &str, stored: &[Value], inventories: &[(Scope<'_>, Inventory)]) -> Result<Changes> {
+        let opening = |scope: Scope<'_>| Vec::from_iter(stored.iter().filter(|one| is_opening(one) && Scope::of(one) == scope));
+        let all = inventories.iter().flat_map(|(scope, _)| opening(*scope));
+        let youngest = all
+            .filter(|one| label(one, UNLOCKED) == RECORDING && !audit::is_audit(one))
+            .map(age)
+            .min();
+        let accounts = inventories.iter().flat_map(|(Scope { zone, namespace }, inventory)| {
+            inventory
+                .shared_accounts
+                .iter()
+                .map(move |account| format!("{zone}/{namespace}/{account}"))
+        });
+        let (window, shared) = (self.window.as_secs(), Vec::from_iter(accounts).join(","));
+        let mut calls = RecordedCalls { client, mesh, shared };
+        let (seen, waited) = calls.once_enough(window, youngest.unwrap_or(MIN_RECORDING))?;
+        let trusts = unlocked::list(calls.client, mesh, "meshtrusts")?;
+        require(
+            !trusts.is_empty(),
+            "the mesh has no certificates, so no permission applies: `ursactl check` says why",
+        )?;
+        let mut changes = Changes::default();
+        for (scope, inventory) in inventories {
+            // While `add` ran, the namespace's own Pods called without sidecars. These calls must keep no port open.
+            let since = opening(*scope).into_iter().map(age).fold(MIN_WINDOW + REPORT_DELAY, u64::max);
+            let outside = calls.outside(window.min(window_within(since)))?;
+            let later = Vec::from_iter(
+                stored
+                    .iter()
+                    .filter(|one| is_for_scrapes(one) && Scope::of(one) == *scope && age(one) <= since + REPORT_DELAY),
+            );
+            changes.add(&Facts {
+                scope: *scope,
+                stored,
+                seen: &seen.suggestions,
+                outside: &outside,
+                only_scraped: &calls.only_scraped(&seen.suggestions, &later, window)?,
+                inventory,
+                prefixes: &unlocked::id_prefixes(&trusts, mesh, Some(scope.zone)),
+                is_strict: self.strict,
+                is_audit: self.audit,
+            });
+        }
+        let expected = youngest.map_or(seen.seconds, |youngest| window.min(youngest + waited));
         let loss = match seen.seconds * 2 < expected {
             true => format!(", of {} since `add`: a zone is new, or has lost earlier calls", in_words(expected)),
             false => String::new(),
@@ -205,26 +210,25 @@ impl LockNamespaceArgs {
         if !changes.has_calls {
             warn(&format!("no call to {} was recorded", self.namespace));
         }
-        if self.dry_run.is_on() {
-            let deletion = |one: &Value| format!("# ursactl delete {} {} --mesh {mesh} --wait=all\n", meta(one).kind, meta(one).name);
-            let deletions: String = changes.delete.iter().map(deletion).collect();
-            return print_data(&(changes.summary("# ") + &unlocked::documents(&changes.put)? + &deletions));
-        }
-        print(&changes.summary(""))?;
-        if changes_proxies {
-            self.roll_out(&mut client, &mesh, &scopes, &changes)?;
-        } else {
-            write_marks(&mut client, &changes.put)?;
-        }
-        in_effect(&mut client, namespace)?;
-        note(&match (changes.is_partial, changes.has_open_ports()) {
-            (true, _) => format!(
-                "{} is locked, except for the open ports. Give their callers sidecars, and lock it again with --strict.",
-                self.namespace
-            ),
-            (false, true) => format!("{} is locked, except for the open ports.", self.namespace),
-            (false, false) => format!("{} is locked.", self.namespace),
-        });
+        Ok(changes)
+    }
+
+    /// An audit refuses nobody, so it needs no rollout.
+    fn begin_audit(&self, client: &mut BlockingClient, namespace: &str, policies: &[Value]) -> Result<()> {
+        let question = format!(
+            "Audit {}? It stays open, and only reports whom this plan would cut off.",
+            self.namespace
+        );
+        require(
+            policies.is_empty() || self.yes || confirm(&question, "--yes")?,
+            "nothing was changed",
+        )?;
+        write(client, policies)?;
+        in_effect(client, namespace)?;
+        note(&format!(
+            "{0} is still open. `ursactl traffic` and `ursactl check` say whom the lock would refuse. `ursactl lock {0}` ends the audit.",
+            self.namespace
+        ));
         Ok(())
     }
 
@@ -264,7 +268,7 @@ impl LockNamespaceArgs {
         }
         let mut all = Vec::new();
         for scope @ Scope { zone, namespace } in scopes.iter().copied() {
-            let inventory = Inventory::read(scope, &self.cluster, context);
+            let inventory = Inventory::read(scope, &self.cluster, context, mesh);
             require(
                 inventory.unknown.is_empty() || self.allow_unchecked,
                 format!(
@@ -285,7 +289,7 @@ impl LockNamespaceArgs {
         Ok(all)
     }
 
-    /// Handles a namespace that no policy of `add` opens: it is locked already, or the user has misspelt it.
+    /// Handles a namespace that no policy of `add` or `lock` names: it was never open, or the user has misspelt it.
     fn confirm_locked(
         &self,
         client: &mut BlockingClient,
@@ -321,7 +325,7 @@ impl LockNamespaceArgs {
         if self.dry_run.is_on() {
             print_data(&unlocked::documents(&marks)?)?;
         } else {
-            write_marks(client, &marks)?;
+            write(client, &marks)?;
         }
         in_effect(client, named.namespace)
     }
@@ -339,11 +343,11 @@ fn missing_mark(scope: Scope<'_>, inventory: &Inventory, stored: &[Value], mesh:
     stored.iter().all(|one| reference(one) != reference(&mark)).then_some(mark)
 }
 
-/// Writes the marks of a namespace that is locked already. They change no proxy, so they need no rollout.
-fn write_marks(client: &mut BlockingClient, marks: &[Value]) -> Result<()> {
-    match marks {
+/// Writes policies that cut nobody off, and so need no rollout.
+fn write(client: &mut BlockingClient, policies: &[Value]) -> Result<()> {
+    match policies {
         [] => Ok(()),
-        marks => client.call(Method::POST, "/changesets", Some(&json!(marks))).map(drop),
+        policies => client.call(Method::POST, "/changesets", Some(&json!(policies))).map(drop),
     }
 }
 
@@ -354,30 +358,4 @@ fn in_effect(client: &mut BlockingClient, namespace: &str) -> Result<()> {
         timeout: Duration::from_secs(60),
     }
     .after_writes_in(client, 0, &ApiResponse::default(), &crate::wait::Scope::namespace(namespace))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lock_waits_for_a_zone_with_too_little_traffic_history() {
-        let week = 7 * 24 * HOUR;
-        assert_eq!(missing_seconds(MIN_RECORDING, week, HOUR, 7), MIN_RECORDING - 7);
-        assert_eq!(missing_seconds(MIN_RECORDING, week, 7, HOUR), MIN_RECORDING - 7);
-        assert_eq!(missing_seconds(MIN_RECORDING, week, HOUR, HOUR), 0);
-        assert_eq!(missing_seconds(MIN_WINDOW + REPORT_DELAY, MIN_WINDOW, HOUR, MIN_WINDOW), 0);
-    }
-
-    #[test]
-    fn rounded_traffic_window_starts_after_the_namespace_was_added() {
-        for age in MIN_WINDOW + REPORT_DELAY..9 * HOUR {
-            let window = window_within(age);
-            let unit = [(6 * HOUR, HOUR), (RECENT_SECONDS, 60)]
-                .into_iter()
-                .find(|(above, _)| window > *above);
-            let rounded = unit.map_or(window, |(_, unit)| window.next_multiple_of(unit) + unit);
-            assert!(rounded + REPORT_DELAY <= age && window >= age / 3, "{age}: {window}");
-        }
-    }
 }

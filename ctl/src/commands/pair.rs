@@ -1,21 +1,24 @@
 //! The steps that `ursactl allow` and `deny` share: asking the control plane for the policies of a caller and a service, and writing them.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::writes::ChangesetResult;
 use ursa_ctl_client::client::{ApiResponse, BlockingClient, typed};
+use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::{listed, why::pair::CallerServicePermissions};
 use ursa_model::Kind;
 
 use crate::access::MeshArgs;
+use crate::clusters::kubectl::{Cluster, Object};
+use crate::clusters::workload::{KINDS, Workload};
 use crate::kinds::part;
 use crate::namespace::NamespaceArg;
 use crate::output::WriteOutputArgs;
 use crate::resource::{meta, yaml};
-use crate::terminal::{line, print_data, print_step};
+use crate::terminal::{line, print_data, print_step, warn};
 use crate::wait::{Scope, Until, Wait};
 
 /// The flags of `allow` and `deny`.
@@ -35,6 +38,74 @@ pub struct AllowDenyFlags {
     pub(super) namespace: NamespaceArg,
     #[command(flatten)]
     pub place: MeshArgs,
+}
+
+impl AllowDenyFlags {
+    /// Returns the [`policies`] of a caller. One that has no Pod now, such as a CronJob, is looked up in the known clusters.
+    pub(super) fn policies(
+        &self,
+        client: &mut BlockingClient,
+        mesh: &str,
+        context: &SavedContext,
+        names: &[&str],
+        query: &str,
+    ) -> Result<CallerServicePermissions> {
+        let (caller, service) = names.split_first().unwrap_or((&"", &[]));
+        let error = match policies(
+            client,
+            mesh,
+            names,
+            format!("{query}&notRunning={}", self.not_running).trim_start_matches('&'),
+        ) {
+            Err(error) if error.exit() == FailureExitCode::Failed && !caller.starts_with("spiffe:") => error,
+            found => return found,
+        };
+        let (named_zone, full) = caller.split_once('/').unwrap_or(("", caller));
+        let Some((name, namespace)) = full.rsplit_once('.') else {
+            return Err(error);
+        };
+        let mut accounts: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for (zone, cluster) in context
+            .clusters
+            .iter()
+            .filter(|(zone, _)| ["", zone.as_str()].contains(&named_zone))
+        {
+            let all =
+                Cluster::named(cluster).and_then(|cluster| cluster.all_of::<Workload>(namespace, &format!("{KINDS},cronjobs.batch"), ""));
+            let all = all.inspect_err(|error| warn(&format!("cannot look for {full} in {zone}: {error}")));
+            if let Some(workload) = all.into_iter().flatten().find(|one| one.name() == name) {
+                accounts.entry(workload.service_account().to_owned()).or_default().push(zone);
+            }
+        }
+        let account = match Vec::from_iter(accounts.keys())[..] {
+            [] => return Err(error),
+            [account] => account,
+            _ => {
+                return Err(Error::failed(format!(
+                    "{full} has another ServiceAccount in each zone: write ZONE/{full}"
+                )));
+            }
+        };
+        let query = format!("{query}&notRunning=true&account={}", part(account));
+        // A denial covers all zones. A permission covers only those that have the workload.
+        let callers = match query.contains("deny=false") {
+            true => Vec::from_iter(accounts.values().flatten().map(|zone| format!("{zone}/{full}"))),
+            false => vec![(*caller).to_owned()],
+        };
+        let mut all = CallerServicePermissions::default();
+        for caller in callers {
+            let own = policies(client, mesh, &[&[caller.as_str()], service].concat(), query.trim_start_matches('&'))?;
+            all.items.extend(own.items);
+            all.same_identity.extend(own.same_identity);
+            all.denied_by.extend(own.denied_by);
+            all.denial.extend(own.denial);
+            all.widens |= own.widens;
+            all.is_shut_out |= own.is_shut_out;
+            all.full_names = own.full_names;
+            all.warnings.extend(own.warnings);
+        }
+        Ok(all)
+    }
 }
 
 /// Asks the control plane for the policies of a caller. `names` has the caller, and the service unless all are meant.

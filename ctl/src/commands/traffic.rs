@@ -9,12 +9,14 @@ use ursa_ctl_client::client::{BlockingClient, typed};
 use ursa_ctl_client::error::{Error, FailureExitCode, Result};
 use ursa_diagnosis::incident::{IncidentList, TrafficIncident};
 use ursa_diagnosis::services::ServiceHealthList;
+use ursa_diagnosis::suggest::LockAudit;
 use ursa_model::labels::{K8S_NAMESPACE, WORKLOAD, WORKLOAD_NAME, ZONE};
 use ursa_model::read::nearest;
 use ursa_traffic::edge::{OUTSIDE, split_name};
 use ursa_traffic::picture::{BaselineAcceptanceResponse, EdgeTrafficStats, MissingZone, TrafficStats, TrafficSummary, ZoneTrafficStats};
 use ursa_traffic::{CalledServicePort, alarms::percent, outcome::PASSTHROUGH, report::OTHERS, tap, timeline::History};
 
+use super::lock::audit;
 use crate::access::MeshArgs;
 use crate::durations::{age, in_words};
 use crate::kinds::part;
@@ -102,6 +104,7 @@ impl TrafficArgs {
         if typed::<TrafficSummary>(&picture)?.edge_count == 0 {
             self.require_service(&mut client, &mesh)?;
         }
+        let audits = self.audits(&mut client, &mesh)?;
         if self.output.is_data() {
             let mut alarms = alarms["alarms"].clone();
             // Copy each alarm's `changes` field into its `cause` object, because scripts also read the changes from there.
@@ -113,9 +116,26 @@ impl TrafficArgs {
             {
                 alarm["cause"]["changes"] = alarm["changes"].clone();
             }
-            return self.output.print_record(&json!({"traffic": picture, "alarms": alarms}));
+            return self
+                .output
+                .print_record(&json!({"traffic": picture, "alarms": alarms, "audits": audits}));
         }
-        print(&shown(&picture, &alarms, self.limit as usize, Paint::stdout())?)
+        let audits: String = audits.iter().map(|one| audit::report(one, Paint::stdout())).collect();
+        print(&(shown(&picture, &alarms, self.limit as usize, Paint::stdout())? + &audits))
+    }
+
+    /// Returns the running audits of `lock`. With a service, they have only its calls, and those without any are left out.
+    fn audits(&self, client: &mut BlockingClient, mesh: &str) -> Result<Vec<LockAudit>> {
+        let mut audits = audit::running(client, mesh)?;
+        audits.retain(|one| self.zone.as_ref().is_none_or(|zone| one.zone == *zone));
+        if let Some(name) = &self.service {
+            audits.retain_mut(|one| {
+                one.would_refuse
+                    .retain(|edge| edge.to.is_named(name) || tap::names(name, &edge.from.workload, &edge.from.namespace));
+                !one.would_refuse.is_empty()
+            });
+        }
+        Ok(audits)
     }
 
     /// Fails if the argument names neither a service nor a workload. Call it only if there are no calls, because a deleted service keeps them.

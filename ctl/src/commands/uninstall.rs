@@ -470,7 +470,7 @@ impl UninstallArgs {
                 let stored = unlocked::list(client, meta(&mesh).name, collection)?;
                 let opening = stored
                     .iter()
-                    .filter(|one| Scope::of(one).zone == zone && !label(one, UNLOCKED).is_empty());
+                    .filter(|one| Scope::of(one).zone == zone && (!label(one, UNLOCKED).is_empty() || unlocked::is_for_scrapes(one)));
                 let delete = Vec::from_iter(opening.map(unlocked::reference));
                 if !delete.is_empty() {
                     client.call(Method::POST, "/changesets", Some(&json!({"put": [], "delete": delete})))?;

@@ -37,6 +37,7 @@ pub mod proxies;
 mod reachable;
 pub mod retries;
 mod rewrites;
+mod shared_identities;
 pub mod tokens;
 pub mod up_to_date;
 pub mod wide_scopes;
@@ -192,6 +193,7 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),
+        ("shared-identities", shared_identities::findings(evidence)),
         ("authorization", crate::why::authorizers::void_checks(evidence)),
         ("zone-secrets", zone_secrets::findings(evidence)),
         ("disclosed-secrets", zone_secrets::disclosed(evidence)),

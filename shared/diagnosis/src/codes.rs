@@ -91,6 +91,7 @@ codes! {
     Authorization "authorization" Failures, "An authorization service refuses the proxy, so `failOpen` lets all pass";
     PlainText "plain-text" Failures, "Calls without mutual TLS get past permissions";
     NamespaceUnlocked "namespace-unlocked" Never(ADVICE), "A namespace lets all callers in, between `ursactl add` and `ursactl lock`";
+    Audit "audit" Never(ADVICE), "Callers have come since `ursactl lock --audit`, and its permissions would refuse them";
     SpiffeIds "spiffe-ids" Never(ADVICE), "Several workloads share an identity";
     NoEffect "no-effect" Never(ADVICE), "A policy needs HTTP at a TCP port, a guard selects no proxy, or a circuit breaker can eject nothing";
     ReachableBackends "reachable-backends" Never(ADVICE), "A reachable backend matches no service";

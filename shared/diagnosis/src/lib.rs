@@ -24,6 +24,7 @@ mod objects;
 pub mod proxy_faults;
 pub mod recovery;
 pub mod service_calls;
+mod service_changes;
 pub mod services;
 pub mod suggest;
 #[cfg(test)]

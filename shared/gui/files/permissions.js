@@ -8,9 +8,10 @@ const NAMED = 5;
 const isPermission = ({ type }) => type === 'MeshTrafficPermission';
 
 /** Describes the callers of an entry: "web", "web.shop (GET /cart)" or "spiffe://default.*". */
-function callerOf({ spiffeID: { type, value } = { type: 'Prefix', value: '' }, method, path, grpc }) {
+function callerOf({ spiffeID: { type, value } = { type: 'Prefix', value: '' }, workload: narrowed, method, path, grpc }) {
   const [, workload, namespace, account] = value.match(/^spiffe:\/\/[^/]+\/(?:workload\/([^/]+)|ns\/([^/]+)\/sa\/([^/]+))$/) ?? [];
-  const name = type === 'Prefix' ? `${value}*` : workload ?? (account ? `${account}.${namespace}` : value);
+  const id = `${value}${type === 'Prefix' ? '*' : ''}${narrowed ? ` (${narrowed})` : ''}`;
+  const name = type === 'Prefix' ? id : workload ?? (account ? `${narrowed ?? account}.${namespace}` : id);
   const where = path?.type === 'Prefix' ? `${path.value.replace(/\/+$/, '')}/*` : path?.value;
   const requests = [method, where, grpc && `/${grpc.service}/${grpc.method ?? '*'}`].filter(Boolean).join(' ');
   return requests ? `${name} (${requests})` : name;

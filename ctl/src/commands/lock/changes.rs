@@ -1,15 +1,20 @@
 //! Decides which policies a lock writes and deletes, and says what becomes of each port and workload. This module does no I/O.
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use ursa_diagnosis::listed;
-use ursa_diagnosis::suggest::{NamespaceSurvey, NamespaceSurveyPort, PolicySuggestion, PolicySuggestions, UNLOCKED};
-use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch};
+use ursa_diagnosis::suggest::{NamespaceSurvey, NamespaceSurveyPort, PolicySuggestion, PolicySuggestions, UNLOCKED, is_narrowed};
+use ursa_model::kind::caller::MAX_MATCHES;
+use ursa_model::kind::mesh_traffic_permission::{MeshTrafficPermission, PermissionConf, PermissionMatch};
 
+use super::audit;
 use super::cluster::{Entry, Inventory};
-use crate::clusters::unlocked::{self, RECORDING, Scope, is_opening, reference, sets_mode};
+use crate::clusters::monitors::MonitoredScrapes;
+use crate::clusters::unlocked::{self, RECORDING, Scope, is_for_scrapes, is_opening, reference, sets_mode};
 use crate::resource::{display_name, label, meta, spec};
 use crate::terminal::line;
+
+const PERMISSION: &str = "MeshTrafficPermission";
 
 /// Everything that is known about one namespace of one zone.
 pub(super) struct Facts<'a> {
@@ -20,11 +25,15 @@ pub(super) struct Facts<'a> {
     pub seen: &'a PolicySuggestions,
     /// The ports that callers without a sidecar have used since `ursactl add` ended.
     pub outside: &'a [PolicySuggestion],
+    /// The MeshTLS of the ports whose callers without a sidecar have all come before a policy began to pass their scrapes.
+    pub only_scraped: &'a BTreeSet<String>,
     pub inventory: &'a Inventory,
     /// The prefixes of the zone's SPIFFE IDs.
     pub prefixes: &'a BTreeSet<String>,
     /// Whether only the API server may still call without a sidecar.
     pub is_strict: bool,
+    /// Whether the namespace stays open, and only reports whom the lock would refuse.
+    pub is_audit: bool,
 }
 
 /// The changes of a lock, and their effects in words.
@@ -36,7 +45,13 @@ pub(super) struct Changes {
     pub is_partial: bool,
     /// Whether the statistics have a call that gets a permission, or that came without a sidecar.
     pub has_calls: bool,
+    /// Whether a port stays open only until a later lock can tell its scrapes from other calls.
+    pub has_new_scrapes: bool,
+    /// The callers that get a permission although an audit has reported them.
+    pub since_audit: BTreeSet<String>,
     allowed: BTreeSet<String>,
+    also_allowed: BTreeSet<String>,
+    scraped: BTreeSet<String>,
     open: BTreeSet<String>,
     closed: BTreeSet<String>,
     idle: BTreeSet<String>,
@@ -105,15 +120,28 @@ impl Changes {
         let kept = self.keep_open(facts);
         let is_kept = |policy: &Value| kept.iter().any(|tls| meta(tls).name == meta(policy).name);
         let closed = Vec::from_iter(facts.opening().filter(|one| !is_kept(one)));
-        self.delete.extend(closed.iter().copied().map(reference));
+        let of_add = closed.iter().copied().filter(|one| label(one, UNLOCKED) == RECORDING);
+        match facts.is_audit {
+            true => self.put.extend(
+                of_add
+                    .filter(|one| meta(one).kind == PERMISSION && !audit::is_audit(one))
+                    .map(audit::permission),
+            ),
+            false => self.delete.extend(closed.iter().copied().map(reference)),
+        }
+        self.pass_scrapes(facts, &kept);
 
         let earlier = facts.seen.outside.iter().flatten().filter(|item| facts.is_here(item));
         for item in earlier.filter(|item| facts.was_open(&item.resource) && !is_kept(&item.resource)) {
-            if !facts.port_of(&item.resource).is_some_and(|port| port.is_open) {
-                let notes = item.notes.iter();
-                self.cut_off
-                    .extend(notes.map(|calls| format!("{calls}, unless they have one by now")));
-            }
+            let (port, name) = (facts.port_of(&item.resource), meta(&item.resource).name);
+            // During `add`, the namespace's own Pods called without sidecars. They have called with them since.
+            let has_ended = facts.is_unlocked("MeshTLS") && facts.outside.iter().all(|recent| meta(&recent.resource).name != name);
+            let note = match port {
+                Some(port) if port.is_open || (has_ended && port.is_allowed) => continue,
+                _ if facts.only_scraped.contains(name) => "unless they were scrapes",
+                _ => "unless they have one by now",
+            };
+            self.cut_off.extend(item.notes.iter().map(|calls| format!("{calls}, {note}")));
         }
         let ports = closed.iter().filter(|one| label(one, UNLOCKED) != RECORDING);
         self.cut_off
@@ -127,18 +155,68 @@ impl Changes {
         for item in facts.seen.items.iter().filter(|item| facts.is_here(item)) {
             let mut policy = item.resource.clone();
             self.allowed.extend(item.notes.clone());
-            // An earlier lock may have seen callers that the statistics no longer have.
-            if let Some(old) = facts.find(&policy) {
-                let before = allowed_by(old);
-                if allowed_by(&policy).iter().all(|new| before.contains(new)) {
-                    continue;
-                }
-                let earlier = old.pointer("/spec/rules").and_then(Value::as_array).cloned();
-                if let Some(Value::Array(rules)) = policy.pointer_mut("/spec/rules") {
-                    rules.splice(..0, earlier.unwrap_or_default());
-                }
+            let Some(old) = facts.find(&policy) else {
+                // In a locked namespace, these callers have another permission, whose deletion must still shut them out.
+                self.put.extend(facts.opening().next().map(|_| policy));
+                continue;
+            };
+            let (before, mut new) = (allowed_by(old), allowed_by(&policy));
+            if facts.opening().next().is_none() {
+                new.retain(|entry| before.iter().any(|old| is_narrowed(old, std::slice::from_ref(entry))));
             }
+            let narrowed = Vec::from_iter(before.iter().filter(|entry| is_narrowed(entry, &new)));
+            new.retain(|entry| !before.contains(entry));
+            if new.is_empty() && narrowed.is_empty() && old.pointer("/spec/targetRef") == policy.pointer("/spec/targetRef") {
+                continue;
+            }
+            let port = item
+                .notes
+                .first()
+                .and_then(|note| note.split_once(": "))
+                .map_or("", |(port, _)| port);
+            self.cut_off.extend(
+                narrowed
+                    .iter()
+                    .map(|entry| format!("{port}: the other workloads with the ID {}", entry.identity())),
+            );
+            // An earlier lock may have seen callers that the statistics no longer have.
+            let mut rules = spec::<MeshTrafficPermission>(old).map(|spec| spec.rules).unwrap_or_default();
+            rules
+                .iter_mut()
+                .for_each(|rule| rule.default.allow.retain(|entry| !narrowed.contains(&entry)));
+            let earlier = rules
+                .iter()
+                .filter(|rule| rule.default != PermissionConf::default())
+                .map(|rule| json!(rule));
+            policy["spec"]["rules"] = earlier
+                .chain(new.chunks(MAX_MATCHES).map(|allow| json!({"default": {"allow": allow}})))
+                .collect();
             self.put.push(policy);
+        }
+    }
+
+    /// Writes the policies for the scrapes that no sidecar passes by itself, and deletes those of scrapes that have ended.
+    fn pass_scrapes(&mut self, facts: &Facts<'_>, kept: &[Value]) {
+        let MonitoredScrapes { policies, refused } = &facts.inventory.scrapes;
+        self.scraped.extend(policies.keys().cloned());
+        self.cut_off.extend(refused.iter().cloned());
+        let mut wanted = Vec::from_iter(policies.values());
+        for port in facts.ports().iter().filter(|_| !facts.inventory.is_older) {
+            let unopened = port.unopened_paths.iter().filter(|(path, _)| !port.paths.contains(*path));
+            wanted.extend(unopened.clone().map(|(_, policy)| policy));
+            let paths = port.paths.iter().chain(unopened.map(|(path, _)| path));
+            self.scraped.extend(paths.map(|path| format!("{}: GET {path}", port.port)));
+        }
+        let new = Vec::from_iter(wanted.iter().copied().filter(|policy| facts.find(policy).is_none()));
+        self.has_new_scrapes |= !new.is_empty() && !kept.is_empty();
+        self.put.extend(new.into_iter().cloned());
+        let own = facts
+            .stored
+            .iter()
+            .filter(|one| is_for_scrapes(one) && Scope::of(one) == facts.scope);
+        let ended = own.filter(|old| wanted.iter().all(|policy| reference(policy) != reference(old)));
+        for old in ended.filter(|_| facts.inventory.unknown.is_empty() && !facts.is_audit) {
+            self.delete.push(reference(old));
         }
     }
 
@@ -189,7 +267,10 @@ impl Changes {
             true => facts.outside,
             false => facts.seen.outside.as_deref().unwrap_or_default(),
         };
-        for item in outside.iter().filter(|item| facts.is_here(item)) {
+        for item in outside
+            .iter()
+            .filter(|item| facts.is_here(item) && !facts.only_scraped.contains(meta(&item.resource).name))
+        {
             keep(&item.resource, item.notes.join("; "), false);
         }
         // The reason for which an earlier lock has kept a port open may be among what could not be read.
@@ -214,7 +295,10 @@ impl Changes {
             .filter(|one| unlocked::is_foreign(one) && facts.scope.may_get(one))
         {
             let name = display_name(policy);
-            let callers = allowed_by(policy).into_iter().map(|entry| entry.spiffe_id.map(|id| id.value));
+            let callers = allowed_by(policy).into_iter().map(|entry| {
+                let workload = entry.workload.map(|name| format!(" ({name})")).unwrap_or_default();
+                entry.spiffe_id.map(|id| id.value + &workload)
+            });
             self.allowed
                 .extend(callers.map(|id| format!("{}, by the permission {name}", id.as_deref().unwrap_or("every caller"))));
             let port = facts.port_of(policy).map(|port| format!("{}: by the MeshTLS {name}", port.port));
@@ -227,6 +311,8 @@ impl Changes {
     fn list_the_rest(&mut self, facts: &Facts<'_>, kept: &[Value]) {
         let (Scope { zone, namespace }, inventory) = (facts.scope, facts.inventory);
         self.unknown.extend(inventory.unknown.iter().cloned());
+        let unseen = format!("the scrapes in {zone} at ports without a Service: only a zone of Ursa 0.8 sees and passes them");
+        self.unknown.extend(inventory.is_older.then_some(unseen));
         let bare = &inventory.unprotected;
         self.unprotected
             .extend(bare.first().map(|_| format!("in {zone}: {}", listed(bare))));
@@ -239,6 +325,11 @@ impl Changes {
         for port in &survey.ports {
             let name = port.port.to_string();
             let is_listed = |lines: &BTreeSet<String>| lines.iter().any(|line| line.starts_with(&format!("{name}:")));
+            self.also_allowed.extend(
+                port.also_allowed
+                    .first()
+                    .map(|_| format!("{name}: {}", Vec::from_iter(port.also_allowed.iter().cloned()).join(", "))),
+            );
             match port.follows.iter().find(|other| kept.contains(other)) {
                 _ if is_listed(&self.open) => {}
                 Some(other) => drop(self.open.insert(format!("{name}: as {other}"))),
@@ -249,6 +340,7 @@ impl Changes {
                     let callers = other.map_or("only callers with a permission".to_owned(), |other| format!("as {other}"));
                     self.allowed.insert(format!("{name}: {callers}"));
                 }
+                None if !(port.paths.is_empty() && port.unopened_paths.is_empty() && port.monitors.is_empty() || inventory.is_older) => {}
                 None => drop(self.closed.insert(name)),
             }
         }
@@ -265,17 +357,40 @@ impl Changes {
         !self.put.is_empty() || !self.delete.is_empty()
     }
 
-    pub(super) fn has_open_ports(&self) -> bool {
-        !self.open.is_empty()
+    /// Returns the last sentence of a lock, with all its limits.
+    pub(super) fn verdict(&self, namespace: &str) -> String {
+        let limits = [
+            (!self.open.is_empty(), "the open ports"),
+            (!self.also_allowed.is_empty(), "the workloads that share a caller's identity"),
+            (!self.unprotected.is_empty(), "the Pods without a sidecar"),
+        ];
+        let limits = Vec::from_iter(limits.into_iter().filter_map(|(applies, limit)| applies.then_some(limit))).join(" and ");
+        let advice = match self.is_partial {
+            true if self.has_new_scrapes => " Lock it again in two minutes, which closes the ports that get only scrapes.",
+            true => " Give their callers sidecars, and lock it again with --strict.",
+            false => "",
+        };
+        format!(
+            "{namespace} is locked{}{limits}.{advice}",
+            if limits.is_empty() { "" } else { ", except for " }
+        )
     }
 
     /// Describes the effects. Each line begins with `margin`.
     pub(super) fn summary(&self, margin: &str) -> String {
-        let rest = "every other caller. Ursa does not see a caller without a sidecar at a port without a Service, such as that of metrics"
-            .to_owned();
+        let rest = "every other caller".to_owned();
         let mut out = String::new();
         for (title, lines) in [
             ("Allowed", Vec::from_iter(&self.allowed)),
+            (
+                "Of these, the audit has reported (`ursactl deny CALLER SERVICE` keeps one out)",
+                Vec::from_iter(&self.since_audit),
+            ),
+            (
+                "Allowed too, because they share a caller's identity",
+                Vec::from_iter(&self.also_allowed),
+            ),
+            ("Scrapes, which everybody in the cluster can make", Vec::from_iter(&self.scraped)),
             (
                 "Open to the whole cluster, because callers have no sidecar",
                 Vec::from_iter(&self.open),

@@ -9,11 +9,13 @@ use ursa_ctl_client::contexts::SavedContext;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::suggest::NamespaceSurveyPort;
 
+use super::routes;
 use crate::clusters::kubectl::{Cluster, Object};
+use crate::clusters::monitors::MonitoredScrapes;
 use crate::clusters::unlocked::Scope;
 use crate::clusters::workload::{KINDS, Workload};
 use crate::clusters::zone::Zone;
-use crate::clusters::{login, pods};
+use crate::clusters::{helm, login, pods};
 
 /// The port at which the API server calls a Service by default.
 const HTTPS: i32 = 443;
@@ -34,6 +36,16 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Builds an entry for callers other than the API server.
+    pub(super) fn of_outside(service: &str, port: String, source: String) -> Self {
+        Self {
+            service: service.to_owned(),
+            port,
+            source,
+            is_of_api_server: false,
+        }
+    }
+
     pub(super) fn leads_to(&self, port: &NamespaceSurveyPort) -> bool {
         self.service == port.port.name && (self.port == port.port.port || self.port == port.number.to_string())
     }
@@ -45,6 +57,11 @@ pub(super) struct Inventory {
     pub entries: BTreeSet<Entry>,
     /// The workloads, each with its title for kubectl.
     pub workloads: BTreeSet<(String, String)>,
+    /// The ServiceAccounts that a CronJob shares with another workload. The mesh cannot know that while no Job runs.
+    pub shared_accounts: BTreeSet<String>,
+    pub scrapes: MonitoredScrapes,
+    /// Whether the zone is older than 0.8, so that it can neither pass scrapes nor count them at a port without a Service.
+    pub is_older: bool,
     /// The Pods that run without a sidecar.
     pub unprotected: Vec<String>,
     /// Whether the namespace asks for sidecars. `None` if that is not known.
@@ -53,8 +70,8 @@ pub(super) struct Inventory {
     pub unknown: Vec<String>,
 }
 
-/// Returns the cluster of a zone. `given` has the words `ZONE=CONTEXT` of the command line.
-fn cluster_of(zone: &str, given: &[String], context: &SavedContext) -> Result<Cluster> {
+/// Returns a zone with its cluster. `given` has the words `ZONE=CONTEXT` of the command line.
+fn cluster_of(zone: &str, given: &[String], context: &SavedContext) -> Result<(Zone, Cluster)> {
     let cluster = match given.iter().find_map(|word| word.strip_prefix(zone)?.strip_prefix('=')) {
         Some(name) => Cluster::named(name)?,
         None => context
@@ -63,28 +80,30 @@ fn cluster_of(zone: &str, given: &[String], context: &SavedContext) -> Result<Cl
             .map_or_else(|| login::cluster(zone, context), |saved| Cluster::named(saved))?,
     };
     match Zone::find(&cluster)? {
-        Some(found) if found.name == zone => Ok(cluster),
+        Some(found) if found.name == zone => Ok((found, cluster)),
         _ => Err(Error::failed(format!("{} has no zone {zone}", cluster.context))),
     }
 }
 
 impl Inventory {
-    pub(super) fn read(scope: Scope<'_>, given: &[String], context: &SavedContext) -> Self {
+    pub(super) fn read(scope: Scope<'_>, given: &[String], context: &SavedContext, mesh: &str) -> Self {
         let (Scope { zone, namespace }, mut found) = (scope, Self::default());
-        let cluster = match cluster_of(zone, given, context) {
-            Ok(cluster) => cluster,
+        let (own, cluster) = match cluster_of(zone, given, context) {
+            Ok(both) => both,
             Err(error) => {
-                let what = format!("webhooks, load balancers, Ingresses and CronJobs in {zone}");
+                let what = format!("webhooks, load balancers, Ingresses, routes, monitors and CronJobs in {zone}");
                 found
                     .unknown
                     .push(format!("{what}: {error}. Name the cluster with --cluster {zone}=CONTEXT"));
                 return found;
             }
         };
+        found.is_older = helm::major_minor(&own.version) < (0, 8);
         let results = [
             ("webhooks", found.read_webhooks(&cluster, namespace)),
             ("conversion webhooks and API services", found.read_extensions(&cluster, namespace)),
             ("load balancers and Ingresses", found.read_exposures(&cluster, namespace)),
+            ("routes and monitors", found.read_custom_resources(&cluster, scope, mesh)),
             ("workloads", found.read_workloads(&cluster, namespace)),
         ];
         for (what, result) in results {
@@ -143,11 +162,24 @@ impl Inventory {
         Ok(())
     }
 
+    fn read_custom_resources(&mut self, cluster: &Cluster, scope: Scope<'_>, mesh: &str) -> Result<()> {
+        let installed = cluster.extensions()?;
+        self.entries.extend(routes::read(cluster, &installed, scope.namespace)?);
+        if !self.is_older {
+            self.scrapes = MonitoredScrapes::read(cluster, &installed, scope, mesh)?;
+        }
+        Ok(())
+    }
+
     fn read_workloads(&mut self, cluster: &Cluster, namespace: &str) -> Result<()> {
         let itself = cluster.find::<Namespace>("", namespace)?;
         self.is_labelled = itself.map(|itself| pods::asks_for_sidecar(&itself) == Some(true));
         let all = cluster.all_of::<Workload>(namespace, &format!("{KINDS},cronjobs.batch"), "")?;
         self.workloads.extend(all.iter().map(|one| (one.name().to_owned(), one.title())));
+        let is_shared = |job: &&Workload| all.iter().filter(|one| one.service_account() == job.service_account()).count() > 1;
+        let jobs = all.iter().filter(|one| matches!(one, Workload::CronJob(_)));
+        self.shared_accounts
+            .extend(jobs.filter(is_shared).map(|job| job.service_account().to_owned()));
         let live = pods::live(cluster, namespace)?;
         let bare = live.iter().filter(|pod| !pods::has_sidecar(pod) && !pod.is_stopping());
         self.unprotected.extend(bare.map(|pod| pod.name().to_owned()));
@@ -165,12 +197,7 @@ fn of_service(service: &Service) -> Vec<Entry> {
     };
     let is_tcp = |protocol: Option<&str>| protocol.is_none_or(|protocol| protocol == "TCP");
     let ports = spec.ports.iter().flatten().filter(|port| is_tcp(port.protocol.as_deref()));
-    Vec::from_iter(ports.map(|port| Entry {
-        service: service.name().to_owned(),
-        port: port.port.to_string(),
-        source: format!("{kind} Service {}", service.name()),
-        is_of_api_server: false,
-    }))
+    Vec::from_iter(ports.map(|port| Entry::of_outside(service.name(), port.port.to_string(), format!("{kind} Service {}", service.name()))))
 }
 
 fn of_ingress(ingress: &Ingress) -> Vec<Entry> {
@@ -180,12 +207,8 @@ fn of_ingress(ingress: &Ingress) -> Vec<Entry> {
     Vec::from_iter(backends.filter_map(|backend| {
         let service = backend.service.as_ref()?;
         let port = service.port.as_ref()?;
-        Some(Entry {
-            service: service.name.clone(),
-            port: port.number.map(|number| number.to_string()).or_else(|| port.name.clone())?,
-            source: format!("Ingress {}", ingress.name()),
-            is_of_api_server: false,
-        })
+        let port = port.number.map(|number| number.to_string()).or_else(|| port.name.clone())?;
+        Some(Entry::of_outside(&service.name, port, format!("Ingress {}", ingress.name())))
     }))
 }
 

@@ -34,10 +34,11 @@ pub use closing::{ClosingPort, READ_KINDS, closing_ports};
 pub use gateway_clients::idle_allowance;
 pub use identities::of_changes;
 pub(crate) use plain_text::FOR_OUTSIDE;
-pub use plain_text::{LOCKED, UNLOCKED};
+pub use plain_text::LOCKED;
 pub(crate) use ports::{Entrance, Port, checks_tokens, is_http};
 pub(crate) use production::for_production;
 pub use survey::MeshCheckCache;
+pub use ursa_model::labels::UNLOCKED;
 
 /// Maximum number of findings about one resource.
 const MAX_FINDINGS: usize = 20;

@@ -9,7 +9,7 @@ use std::{
 use ursa_model::{
     Kind,
     kind::dataplane::{DataplaneInbound, DataplaneNetworking},
-    labels::{K8S_NAMESPACE, ZONE},
+    labels::{K8S_NAMESPACE, UNLOCKED, ZONE},
 };
 use ursa_policy::{ParsedPolicy, access::sets_permissive};
 
@@ -21,8 +21,6 @@ use super::{
 };
 use crate::{CheckFinding, CheckStatus, FindingCode, FindingSubject, hidden_zones, listed};
 
-/// The label of the policies that let all callers in until `ursactl lock` removes them. Its value says why they exist.
-pub const UNLOCKED: &str = "ursa.io/unlocked";
 /// The value of [`UNLOCKED`] for a port that stays open for callers without a sidecar.
 pub(crate) const FOR_OUTSIDE: &str = "outside";
 /// The value of [`UNLOCKED`] for the MeshTLS without rules that marks a namespace as locked.

@@ -17,7 +17,7 @@ use super::{
     effects::{Suspicion, lacks_instances},
 };
 use crate::hazards::UNLOCKED;
-use crate::listed;
+use crate::{listed, service_changes};
 
 /// The advice for calls that a lock refuses. Rolling it back opens the whole namespace.
 const AFTER_LOCK: &str = "`ursactl lock` refuses the callers that it had not seen, and `ursactl traffic` names them. Let one in with \
@@ -30,6 +30,8 @@ const OTHERS: usize = 3;
 const MAX_EXAMINED: usize = 64;
 /// Maximum number of seconds between a zone's change and its copy at the global control plane, which has another revision number.
 const SYNC_SECONDS: u64 = 10;
+/// A change of a service's ports or selector may explain the alarms that begin within this many seconds.
+const SERVICE_CHANGED_WITHIN: u64 = 120;
 /// For this many milliseconds after a change was undone, its failures can still be in an alarm that does not recover yet.
 const AFTERMATH: u64 = 30_000;
 
@@ -96,6 +98,7 @@ impl ResourceHistory<'_> {
     /// proxy that handles the alarm's calls. Returns `None` if no change has to do with the alarm.
     pub fn examine(&self, alarm: &mut TrafficAlarm, applies: impl Fn(&Resource) -> bool) -> Option<ChangeDiagnosis> {
         let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
+        let causes = causes.chain(self.changes_of_service(alarm));
         let causes = causes.filter(|cause| cause.revision.after < cause.revision.revision);
         let (mut proven, mut otherwise, lacks_instances) = (Vec::new(), None, lacks_instances(alarm, self.view));
         for cause in Vec::from_iter(causes.take(MAX_EXAMINED)) {
@@ -111,6 +114,14 @@ impl ResourceHistory<'_> {
             };
             let able = self.edits(&cause).into_iter().filter(|edit| can_cause(edit, edit.after.as_deref()));
             let (in_effect, undone): (Vec<Edit>, Vec<Edit>) = able.partition(|edit| can_cause(edit, self.present(edit).as_deref()));
+            // A change of a service can come as two causes, in the numbering of its zone and in this one.
+            let is_known = |edit: &Edit| {
+                let mut known = proven.iter().flat_map(|(_, edits): &(SuspectedCause, Vec<Edit>)| edits);
+                edit.key.kind() == Kind::MeshService && known.any(|other| (&other.key, other.revision) == (&edit.key, edit.revision))
+            };
+            if !in_effect.is_empty() && in_effect.iter().all(is_known) {
+                continue;
+            }
             if !in_effect.is_empty() {
                 proven.push((cause, in_effect));
             } else if otherwise.is_none() {
@@ -123,6 +134,27 @@ impl ResourceHistory<'_> {
         // Answers such as 404 are an alarm only if a change has caused them.
         alarm.certain &= alarm.what != detector::AlarmKind::Refused || judgement.is_some() || alarm.counts.has_denials();
         judgement.or(otherwise)
+    }
+
+    /// Returns the changes of an alarm's own service just before it, the newest first. They may change only endpoints, which no zone
+    /// suspects.
+    fn changes_of_service(&self, alarm: &TrafficAlarm) -> Vec<SuspectedCause> {
+        let since = Timestamp(alarm.since.saturating_sub(SERVICE_CHANGED_WITHIN).saturating_mul(1000));
+        let changes = service_changes::since(self.view, &alarm.mesh, &alarm.service, since)
+            .into_iter()
+            .rev();
+        let earlier = changes.filter(|change| change.at.0 / 1000 <= alarm.since + SYNC_SECONDS);
+        Vec::from_iter(earlier.map(|change| SuspectedCause {
+            revision: ChangeId {
+                revision: change.revision,
+                after: change.revision.saturating_sub(1),
+                zone: self.here.to_owned(),
+            },
+            score: 1.0,
+            touched: alarm.edges.len(),
+            worse: alarm.edges.len(),
+            at: change.at.0 / 1000,
+        }))
     }
 
     fn since(&self, revision: u64) -> impl Iterator<Item = &Arc<RevisionChanges>> {
@@ -247,6 +279,10 @@ impl ResourceHistory<'_> {
         let is_written = |edit: &&Edit| !matches!(edit.key.kind(), Kind::MeshService | Kind::MeshTrust);
         for edit in edits.iter().filter(is_written) {
             advice += &format!("; roll it back: `ursactl rollback {} {}`", blamed.after, edit.title());
+        }
+        let of_services = edits.iter().filter(|edit| edit.key.kind() == Kind::MeshService);
+        for summary in of_services.filter_map(|edit| service_changes::difference(edit.before.as_ref()?, edit.after.as_ref()?)) {
+            reason += &format!(": {summary}");
         }
         if edits.iter().any(Edit::is_of_lock) {
             advice = format!("{AFTER_LOCK}. {advice}");

@@ -200,7 +200,8 @@ impl Suspicion<'_> {
             Kind::MeshExternalService => is_called,
             Kind::MeshService | Kind::MeshMultiZoneService => {
                 let is_rewired = has(removed, "/ports") || difference.touches("/selector");
-                is_called && is_rewired && self.shows(is_cut_off)
+                // Other Pods or ports may have other permissions, or another application.
+                is_called && is_rewired && self.shows(|reason| is_cut_off(reason) || is_forbidden(reason) || reason == Reason::Status(404))
             }
             _ => false,
         }

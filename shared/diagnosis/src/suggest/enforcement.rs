@@ -1,9 +1,6 @@
 //! Finds the proxies that check the permissions for a call, and collects the callers of each port.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::{Value, json};
 use ursa_model::{
@@ -18,12 +15,13 @@ use ursa_model::{
 };
 use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, select::has_labels};
 use ursa_rollout::splits::{RouteSplit, route_splits};
-use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
+use ursa_traffic::{CalledServicePort, CallingWorkload, ledger::EdgeTraffic, outside::PassthroughHostTraffic};
 
-use super::{FOR_OUTSIDE, UNLOCKED, callee, policy};
+use super::{ANY_NAMESPACE, FOR_OUTSIDE, UNLOCKED, called, callee, policy};
 use crate::{
     connected::ServiceProxyIndex,
-    why::{MeshDiagnosisState, member_port, targets},
+    evidence,
+    why::{MeshDiagnosisState, callers::IdentityHolders, member_port, targets},
 };
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
@@ -37,16 +35,27 @@ pub(super) struct EnforcementPoint {
     pub(super) is_egress: bool,
     /// The name of the inbound, if it is known without a proxy.
     section: Option<String>,
-    /// The observed calls, keyed by the caller's SPIFFE ID and the requested SNI. Each value is the number of calls and the names of the
-    /// calling workloads.
-    pub(super) callers: BTreeMap<(String, String), (u64, BTreeSet<String>)>,
+    /// The `sectionName` that follows the port of a Kubernetes Service.
+    service_section: Option<String>,
+    /// The observed callers, each with the number of its calls.
+    pub(super) callers: BTreeMap<SeenCaller, u64>,
     /// The number of calls without a sidecar. It is zero if such a caller only keeps a connection open.
     pub(super) outside: Option<u64>,
+}
+
+/// A workload that has called with a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SeenCaller {
+    pub(super) id: String,
+    /// The server name that it has asked for.
+    pub(super) sni: String,
+    pub(super) workload: CallingWorkload,
 }
 
 /// The enforcement points of a mesh that have received calls.
 pub(super) struct Entrances<'a> {
     pub(super) state: &'a MeshDiagnosisState<'a>,
+    pub(super) holders: IdentityHolders<'a>,
     behind: ServiceProxyIndex<'a>,
     /// The proxies by their stored name.
     proxies: BTreeMap<&'a str, &'a Arc<ParsedResource<Dataplane>>>,
@@ -77,6 +86,7 @@ impl<'a> Entrances<'a> {
         }
         Self {
             state,
+            holders: IdentityHolders::new(state),
             behind: ServiceProxyIndex::of(services.iter().map(AsRef::as_ref), state.catalog, None),
             proxies: state.proxies.iter().map(|proxy| (proxy.resource.name(), proxy)).collect(),
             egresses: state.proxies.iter().filter(|proxy| proxy.spec.zone_listeners().1).collect(),
@@ -86,8 +96,38 @@ impl<'a> Entrances<'a> {
         }
     }
 
+    /// Records the calls of all flows. Returns the reason for each flow that it leaves out, with the called namespace.
+    pub(super) fn add_all(&mut self, flows: &[EdgeTraffic]) -> BTreeMap<String, String> {
+        let mut skipped = BTreeMap::new();
+        for flow in flows {
+            let (from, to) = (&flow.edge.from, &flow.edge.to);
+            let (reason, namespace) = match self.whole_headless(to).or_else(|| called(self.state, &flow.edge)) {
+                None if to.is_passthrough() => continue,
+                None if *to == CalledServicePort::others() => (
+                    format!("zone {} has too many edges: some calls are not known by name", from.zone),
+                    ANY_NAMESPACE,
+                ),
+                None if self.add_unlisted(flow).is_some() => continue,
+                None => (format!("{to} does not exist any more"), to.namespace.as_str()),
+                Some(_) if flow.identities.is_empty() && !from.is_outside() => (
+                    format!("{from} in {} calls {to} without an identity", from.zone),
+                    to.namespace.as_str(),
+                ),
+                Some(backend) => {
+                    self.add(&backend, flow);
+                    continue;
+                }
+            };
+            skipped.insert(reason, namespace.to_owned());
+        }
+        for (port, point) in self.found.iter_mut().filter(|(_, point)| point.outside.is_some()) {
+            point.attribute_plain_calls(&port.zone, flows);
+        }
+        skipped
+    }
+
     /// Returns the port of the whole headless Service if `to` is a port of one of its Pods. The callers of one Pod may call later Pods too.
-    pub(super) fn whole_headless(&self, to: &CalledServicePort) -> Option<DestinationPort<'a>> {
+    fn whole_headless(&self, to: &CalledServicePort) -> Option<DestinationPort<'a>> {
         let mut all = self.headless.get(to.namespace.as_str())?.iter().copied();
         let destination = all.find(|whole| targets::is_pod_of(self.state, to, whole.resource()))?;
         let service = destination.service()?;
@@ -104,7 +144,7 @@ impl<'a> Entrances<'a> {
 
     /// Records a flow's calls at each enforcement point that the calls may have passed. A multi-zone service has one enforcement point per
     /// zone.
-    pub(super) fn add(&mut self, backend: &DestinationPort<'_>, flow: &EdgeTraffic) {
+    fn add(&mut self, backend: &DestinationPort<'_>, flow: &EdgeTraffic) {
         let mut ports = Vec::new();
         if let Some(service) = backend.destination.outside() {
             let zone = service.resource.label(EGRESS_ZONE).unwrap_or(&flow.edge.from.zone);
@@ -155,10 +195,10 @@ impl<'a> Entrances<'a> {
         }
     }
 
-    /// Records the calls of a sidecar to a port that Pods declare, and that no Service lists. Returns `None` for other calls.
-    pub(super) fn add_unlisted(&mut self, flow: &EdgeTraffic) -> Option<()> {
+    /// Records the calls to a port that Pods declare, and that no Service lists. Returns `None` for other calls.
+    fn add_unlisted(&mut self, flow: &EdgeTraffic) -> Option<()> {
         let to = &flow.edge.to;
-        if to.kind != Kind::MeshService.name() || flow.identities.is_empty() {
+        if to.kind != Kind::MeshService.name() || (flow.identities.is_empty() && !flow.edge.from.is_outside()) {
             return None;
         }
         if !self.found.contains_key(to) {
@@ -169,7 +209,7 @@ impl<'a> Entrances<'a> {
     }
 
     /// Finds the Pods with such a port. The statistics name them after their Service, or else after their workload.
-    fn unlisted(&self, to: &CalledServicePort) -> Option<EnforcementPoint> {
+    pub(super) fn unlisted(&self, to: &CalledServicePort) -> Option<EnforcementPoint> {
         let state = self.state;
         let is_near = |one: &Resource| state.zone(one) == to.zone && one.label(labels::K8S_NAMESPACE) == Some(to.namespace.as_str());
         // A Service may have switched to the port since the calls.
@@ -177,17 +217,10 @@ impl<'a> Entrances<'a> {
         let pods = || state.proxies.iter().filter(|pod| is_near(&pod.resource) && has_port(pod));
         let mut services = state.picture.destinations.iter().filter_map(ServiceDestination::service);
         let service = services.find(|one| is_near(&one.resource) && one.resource.display_name() == to.name);
-        let mut labels = match service.and_then(|one| targets::labels_of(one, self.behind.behind(&one.resource, &one.spec))) {
+        let of_service = service.and_then(|one| targets::labels_of(one, self.behind.behind(&one.resource, &one.spec)));
+        let mut labels = match of_service.filter(|labels| pods().any(|pod| has_labels(&pod.resource, labels))) {
             Some(labels) => labels,
-            None => {
-                let mut own = pods()
-                    .find(|pod| pod.resource.reported_workload() == to.name)?
-                    .resource
-                    .labels
-                    .clone();
-                own.retain(|key, _| key == labels::WORKLOAD || key == labels::WORKLOAD_NAME);
-                own
-            }
+            None => targets::of_workload(&pods().find(|pod| pod.resource.reported_workload() == to.name)?.resource),
         };
         labels.insert(labels::ZONE.to_owned(), to.zone.clone());
         labels.insert(labels::K8S_NAMESPACE.to_owned(), to.namespace.clone());
@@ -230,6 +263,7 @@ impl<'a> Entrances<'a> {
                 TargetPort::Name(name) => Some(name.clone()),
                 TargetPort::Number(_) => None,
             },
+            service_section: targets::section_of(self.state, service, port, self.behind.behind(&service.resource, &service.spec)),
             ..EnforcementPoint::default()
         }
     }
@@ -264,17 +298,41 @@ impl EnforcementPoint {
 
     fn record_callers(&mut self, flow: &EdgeTraffic, sni: &str, new_calls: u64) {
         for id in &flow.identities {
-            let (calls, workloads) = self.callers.entry((id.clone(), sni.to_owned())).or_default();
+            let (id, sni, workload) = (id.clone(), sni.to_owned(), flow.edge.from.clone());
+            let calls = self.callers.entry(SeenCaller { id, sni, workload }).or_default();
             *calls = calls.saturating_add(new_calls);
-            workloads.insert(format!("{} in {}", flow.edge.from, flow.edge.from.zone));
+        }
+    }
+
+    /// Takes the calls without a sidecar for those of the zone's own Pods, if these have made as many in plain text. A sidecar does that
+    /// if it calls a new Pod before it knows its address. Such a call must keep no port open.
+    fn attribute_plain_calls(&mut self, zone: &str, flows: &[EdgeTraffic]) {
+        let is_called = |host: &&PassthroughHostTraffic| {
+            self.proxies.iter().any(|(pod, section)| {
+                let mut inbounds = pod.spec.networking.inbound.iter();
+                host.pod().is_some_and(|name| name == evidence::caller(&pod.resource).to_string())
+                    && inbounds.any(|inbound| inbound.port == u32::from(host.port) && inbound.section() == *section)
+            })
+        };
+        // A host without ended connections has an open one.
+        let connections =
+            |flow: &EdgeTraffic| -> u64 { flow.counts.hosts.iter().filter(is_called).map(|host| host.connections.max(1)).sum() };
+        let near = flows
+            .iter()
+            .filter(|flow| flow.edge.to.is_passthrough() && flow.edge.from.zone == zone && !flow.identities.is_empty());
+        let own = Vec::from_iter(near.map(|flow| (flow, connections(flow))).filter(|(_, calls)| *calls > 0));
+        let all = own.iter().map(|(_, calls)| calls).sum();
+        if self.outside.take_if(|calls| (1..=all).contains(calls)).is_some() {
+            own.into_iter().for_each(|(flow, calls)| self.record_callers(flow, "", calls));
         }
     }
 
     /// Returns the `targetRef` of this enforcement point, or `None` if its inbound is not known.
     pub(super) fn target(&self) -> Option<Value> {
-        let section = self.proxies.first().map(|(_, section)| section).or(self.section.as_ref())?;
+        let of_pods = self.proxies.first().map(|(_, section)| section).or(self.section.as_ref());
+        let section = self.service_section.as_ref().or(of_pods)?;
         let mut target = json!({"kind": "Dataplane", "labels": self.labels});
-        if self.proxies.iter().all(|(_, other)| other == section) {
+        if self.service_section.is_some() || self.proxies.iter().all(|(_, other)| other == section) {
             target["sectionName"] = json!(section);
         }
         Some(target)
@@ -291,5 +349,15 @@ impl EnforcementPoint {
         let mut resource = policy(state, Kind::MeshTLS, port, spec);
         resource["labels"][UNLOCKED] = json!(FOR_OUTSIDE);
         Some(resource)
+    }
+
+    /// Builds the MeshTLS that lets the GET requests of callers without a sidecar into one path of this port.
+    pub(super) fn plain_text_path(&self, state: &MeshDiagnosisState<'_>, port: &CalledServicePort, path: &str) -> Option<Value> {
+        let spec = json!({"targetRef": self.target()?, "rules": [{"default": {"plainTextPaths": [path]}}]});
+        let with_path = CalledServicePort {
+            port: format!("{}{path}", port.port),
+            ..port.clone()
+        };
+        Some(policy(state, Kind::MeshTLS, &with_path, spec))
     }
 }

@@ -9,6 +9,7 @@ use ursa_traffic::{CalledServicePort, TrafficEdge, picture::MissingZone};
 
 use crate::{evidence::callee, why::MeshDiagnosisState};
 
+mod audit;
 mod enforcement;
 mod external;
 mod namespaces;
@@ -21,6 +22,8 @@ mod timeouts;
 
 use crate::hazards::FOR_OUTSIDE;
 pub use crate::hazards::UNLOCKED;
+pub use crate::why::callers::is_narrowed;
+pub use audit::{LockAudit, LockAuditList};
 pub use external::external;
 pub use namespaces::{NamespaceSurvey, NamespaceSurveyPort};
 pub use outside::for_pair;
@@ -30,6 +33,10 @@ pub use timeouts::timeouts;
 
 /// Maximum length of a suggested policy's name. The name becomes a label value, which Kubernetes limits to this length.
 const MAX_NAME: usize = 63;
+/// The start of the name of each suggested policy but a MeshTLS.
+pub(crate) const SEEN: &str = "seen";
+/// The label of a MeshTLS that `ursactl add` or `lock` has written for scrapes.
+pub const MONITOR: &str = "ursa.io/monitor";
 const ANY_NAMESPACE: &str = "*";
 
 #[derive(Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
@@ -108,7 +115,7 @@ fn policy(state: &MeshDiagnosisState<'_>, kind: Kind, about: &CalledServicePort,
         name,
         port,
     } = about;
-    let prefix = if kind == Kind::MeshTLS { FOR_OUTSIDE } else { "seen" };
+    let prefix = if kind == Kind::MeshTLS { FOR_OUTSIDE } else { SEEN };
     let parts = [prefix, name, port, namespace, zone].into_iter().filter(|part| !part.is_empty());
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let mut readable: String = parts.collect::<Vec<_>>().join("-").chars().map(plain).collect();

@@ -2,59 +2,40 @@
 //! the existing rules that no call used. The traffic statistics include denied calls, but a suggestion never allows a caller that the
 //! existing permissions deny.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Resource,
     kind::{
-        caller::{MAX_MATCHES, SpiffeIdMatchType},
+        caller::{MAX_MATCHES, SniMatch, SniMatchType, SpiffeIdMatchType},
         mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
     },
 };
 use ursa_policy::{
-    access::{AccessCall, AccessDecision, PortAccess},
+    access::{AccessDecision, PortAccess},
     select::is_shadow,
 };
 use ursa_traffic::{CalledServicePort, ledger::EdgeTraffic};
 
 use super::{
-    PolicySuggestion, PolicySuggestions, UnusedRule, called,
-    enforcement::{EnforcementPoint, Entrances},
+    PolicySuggestion, PolicySuggestions, UnusedRule,
+    enforcement::{EnforcementPoint, Entrances, SeenCaller},
     namespaces, policy,
 };
-use crate::{inspect::selected, why::MeshDiagnosisState};
+use crate::{
+    inspect::selected,
+    why::{MeshDiagnosisState, callers::placed},
+};
 
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
 pub fn permissions(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> PolicySuggestions {
     let mut entrances = Entrances::new(state);
-    let mut skipped = BTreeMap::new();
-    for flow in flows {
-        let (from, to) = (&flow.edge.from, &flow.edge.to);
-        match entrances.whole_headless(to).or_else(|| called(state, &flow.edge)) {
-            None if to.is_passthrough() => continue,
-            None if *to == CalledServicePort::others() => skipped.insert(
-                format!("zone {} has too many edges: some calls are not known by name", from.zone),
-                super::ANY_NAMESPACE.to_owned(),
-            ),
-            None => match entrances.add_unlisted(flow) {
-                Some(()) => continue,
-                None => skipped.insert(format!("{to} does not exist any more"), to.namespace.clone()),
-            },
-            Some(_) if flow.identities.is_empty() && !from.is_outside() => skipped.insert(
-                format!("{from} in {} calls {to} without an identity", from.zone),
-                to.namespace.clone(),
-            ),
-            Some(backend) => {
-                entrances.add(&backend, flow);
-                continue;
-            }
-        };
-    }
+    let mut skipped = entrances.add_all(flows);
     let mut found = PolicySuggestions {
-        unused: unused(state, &entrances.found),
+        unused: unused(&entrances),
         outside: Some(
             entrances
                 .found
@@ -66,12 +47,13 @@ pub fn permissions(state: &MeshDiagnosisState<'_>, flows: &[EdgeTraffic]) -> Pol
     };
     let mut suggested = Vec::new();
     for (port, entrance) in &entrances.found {
-        let Some(item) = entrance.suggest(state, port, &mut skipped) else {
+        let Some(item) = entrance.suggest(&entrances, port, &mut skipped) else {
             continue;
         };
         suggested.push(entrance);
         found.items.push(item);
     }
+    let suggested = Vec::from_iter(suggested.into_iter().zip(found.items.iter().map(|item| &item.resource)));
     found.namespaces = Some(namespaces::survey(&entrances, flows, &suggested));
     (found.skipped, found.skipped_namespaces) = skipped.into_iter().unzip();
     found
@@ -97,7 +79,7 @@ impl EnforcementPoint {
 
     fn suggest(
         &self,
-        state: &MeshDiagnosisState<'_>,
+        Entrances { state, holders, .. }: &Entrances<'_>,
         port: &CalledServicePort,
         skipped: &mut BTreeMap<String, String>,
     ) -> Option<PolicySuggestion> {
@@ -110,32 +92,43 @@ impl EnforcementPoint {
             return None;
         };
         let some = self.proxies.iter().take(MAX_PROXIES);
-        let ports = Vec::from_iter(
-            some.map(|(proxy, section)| PortAccess::new(&state.matched(proxy), section, state.accepts(proxy, section), true)),
-        );
-        let (mut allowed, mut notes) = (BTreeMap::new(), Vec::new());
-        for ((id, sni), (calls, workloads)) in &self.callers {
-            let workloads = workloads.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let ports = Vec::from_iter(some.map(|(proxy, section)| state.access(proxy, section, true)));
+        let (mut allowed, mut notes) = (BTreeSet::new(), Vec::new());
+        for (SeenCaller { id, sni, workload }, calls) in &self.callers {
+            let (caller, name) = (
+                holders.identity(id, workload).seen_by(state.is_older_zone(&port.zone)),
+                placed(workload),
+            );
             // A denial of some requests wins over the suggestion too, but a narrower `allow` would lose its effect.
-            let is_allowed = |port: &PortAccess| match port.decide(AccessCall::new(id, sni)) {
+            let is_allowed = |port: &PortAccess| match port.decide(caller.call(sni)) {
                 AccessDecision::Depends { allowed, .. } => allowed.is_empty(),
                 decision => decision.lets_some_in(),
             };
             if !ports.iter().all(is_allowed) {
                 let reason = format!(
-                    "{workloads} called {port} {calls} times, and the present permissions refuse {id}, or allow only some of its requests"
+                    "{name} called {port} {calls} times, and the present permissions refuse {id}, or allow only some of its requests"
                 );
                 skipped.insert(reason, port.namespace.clone());
                 continue;
             }
-            let mut caller = json!({"spiffeID": {"type": "Exact", "value": id}});
-            if self.is_egress {
-                caller["sni"] = json!({"type": "Exact", "value": sni});
-            }
-            allowed.insert(id, caller);
-            notes.push(note(port, *calls, &workloads));
+            let sni = self.is_egress.then(|| SniMatch {
+                kind: SniMatchType::Exact,
+                value: sni.clone(),
+            });
+            allowed.extend(
+                holders
+                    .entries(&caller, workload)
+                    .into_iter()
+                    .map(|entry| (entry.spiffe_id, entry.workload, sni.clone())),
+            );
+            notes.push(note(port, *calls, &name));
         }
-        let allowed: Vec<Value> = allowed.into_values().collect();
+        let allowed = Vec::from_iter(allowed.into_iter().map(|(spiffe_id, workload, sni)| PermissionMatch {
+            spiffe_id,
+            workload,
+            sni,
+            ..PermissionMatch::default()
+        }));
         let rules: Vec<Value> = allowed
             .chunks(MAX_MATCHES)
             .map(|allow| json!({"default": {"allow": allow}}))
@@ -153,11 +146,11 @@ impl EnforcementPoint {
 }
 
 /// Finds the allow entries in existing permissions that matched no observed call.
-fn unused(state: &MeshDiagnosisState<'_>, entrances: &BTreeMap<CalledServicePort, EnforcementPoint>) -> Vec<UnusedRule> {
-    let mut by_id: BTreeMap<&str, Vec<(&str, &EnforcementPoint)>> = BTreeMap::new();
-    for entrance in entrances.values() {
-        for (id, sni) in entrance.callers.keys() {
-            by_id.entry(id).or_default().push((sni, entrance));
+fn unused(Entrances { state, holders, found, .. }: &Entrances<'_>) -> Vec<UnusedRule> {
+    let mut by_id: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for entrance in found.values() {
+        for SeenCaller { id, sni, workload } in entrance.callers.keys() {
+            by_id.entry(id).or_default().push((holders.identity(id, workload), sni, entrance));
         }
     }
     let is_used = |policy: &Resource, rule: &PermissionMatch| {
@@ -168,8 +161,8 @@ fn unused(state: &MeshDiagnosisState<'_>, entrances: &BTreeMap<CalledServicePort
         let ids = by_id
             .range(first..)
             .take_while(|(id, _)| if is_exact { **id == first } else { id.starts_with(first) });
-        let mut calls = ids.flat_map(|(id, calls)| calls.iter().filter(move |(sni, _)| AccessCall::new(id, sni).is_caller_of(rule)));
-        calls.any(|(_, entrance)| {
+        let mut calls = ids.flat_map(|(_, calls)| calls.iter().filter(|(caller, sni, _)| caller.call(sni).is_caller_of(rule)));
+        calls.any(|(.., entrance)| {
             entrance
                 .proxies
                 .iter()
@@ -188,9 +181,10 @@ fn unused(state: &MeshDiagnosisState<'_>, entrances: &BTreeMap<CalledServicePort
             ] {
                 let idle = callers.iter().enumerate().filter(|(_, caller)| !is_used(&policy, caller));
                 unused.extend(idle.map(|(j, caller)| {
+                    let workload = caller.workload.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
                     let names = [
-                        caller.spiffe_id.as_ref().map(|id| id.value.as_str()),
-                        caller.sni.as_ref().map(|sni| sni.value.as_str()),
+                        caller.spiffe_id.as_ref().map(|id| format!("{}{workload}", id.value)),
+                        caller.sni.as_ref().map(|sni| sni.value.clone()),
                     ];
                     UnusedRule {
                         policy: policy.name().to_owned(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ursa_model::kind::mesh_service::is_behind;
 use ursa_model::{
+    Timestamp,
     kind::{
         dataplane::{Dataplane, DataplaneInbound, ListenerState, ListenerType},
         mesh_external_service::EGRESS_ZONE,
@@ -21,7 +22,7 @@ use super::{
     mesh::{Connection, MeshDiagnosisState, listed},
     name,
 };
-use crate::proxy_faults;
+use crate::{evidence, proxy_faults, service_changes};
 
 /// The destination of a call, after it has left the caller's proxy.
 pub(super) struct Target<'a> {
@@ -130,6 +131,7 @@ pub(super) fn proxies(state: &MeshDiagnosisState<'_>, target: &Target<'_>) -> (V
         return (Vec::new(), vec![elsewhere(target, service)]);
     }
     let (served, mut findings) = sidecars(state, target, port);
+    findings.extend(last_change(state, title, service));
     // Endpoints without a sidecar get no calls from other zones.
     let others = (!target.is_other_zone).then(|| without_sidecar(target, service, port, served.is_empty()));
     if let Some(finding) = others.flatten() {
@@ -137,6 +139,18 @@ pub(super) fn proxies(state: &MeshDiagnosisState<'_>, target: &Target<'_>) -> (V
         findings.push(finding);
     }
     (served, findings)
+}
+
+/// Returns the finding about the newest change of a service's ports or selector in the last hour.
+fn last_change(state: &MeshDiagnosisState<'_>, title: &str, service: &ParsedResource<MeshService>) -> Option<CallFinding> {
+    const HOUR_MS: u64 = 3_600_000;
+    let (called, since) = (evidence::callee(service.kri()), Timestamp(state.now.0.saturating_sub(HOUR_MS)));
+    let change = service_changes::since(&state.catalog.durable, state.mesh, &called, since).pop()?;
+    Some(CallFinding::warning(
+        CallStep::Port,
+        format!("{title} has changed at {}: {}", change.at.rfc3339(), change.summary),
+        "If calls fail since then, compare the Service with the labels of its Pods, and with the port at which they listen",
+    ))
 }
 
 /// Returns the finding about the ready endpoints of a Kubernetes Service that have no sidecar. `are_all` says that no proxy takes the call.

@@ -4,14 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_api::tokens::TokenInfo;
-use ursa_model::{
-    Kind, Resource, ResourceKey, Timestamp,
-    kind::{dataplane::Dataplane, zone_insight::ZoneInsight},
-    labels,
-    release::UrsaRelease,
-};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp, kind::dataplane::Dataplane, labels};
 use ursa_policy::ParsedResource;
-use ursa_state::ResourceCatalog;
 
 use super::{
     CallFinding, CallStep,
@@ -124,14 +118,14 @@ pub fn after_revocation(state: &MeshDiagnosisState<'_>, token: &TokenInfo) -> Re
     let ids = possible.flat_map(|proxy| zones.iter().flat_map(move |zone| state.spiffe_ids(proxy, zone)));
     let path = |id: String| Some(format!("/{}", id.splitn(4, '/').nth(3)?));
     let has_own_certificate = |proxy: &&Proxy| state.security(proxy) != Security::None && !state.has_spire_identity(proxy);
-    let older = older_zones(state.catalog);
+    let older = state.older_zones();
     let why = if state.latest_expiry(state.now).is_none() && holders.is_empty() || !holders.iter().all(has_own_certificate) {
         Some("a proxy that has no certificate from its zone, as with SPIRE, can still make calls for as long as it runs".to_owned())
     } else {
         (!older.is_empty()).then(|| {
             format!(
                 "calls from and to {} work until the certificate expires, because only zones of Ursa 0.8 or later revoke certificates",
-                listed(&older)
+                listed(older)
             )
         })
     };
@@ -154,15 +148,4 @@ fn absent_holder(state: &MeshDiagnosisState<'_>, token: &TokenInfo) -> Option<Pr
         resource: Arc::new(Resource::unstored(key, own.into(), serde_json::Value::Null)),
         spec: Dataplane::default(),
     })
-}
-
-/// Returns the zones that neither name tokens in certificates nor refuse revoked ones.
-fn older_zones(catalog: &ResourceCatalog) -> Vec<String> {
-    let is_older = |insight: &&Arc<Resource>| {
-        insight
-            .spec::<ZoneInsight>()
-            .is_ok_and(|spec| spec.release() <= Some(UrsaRelease::V0_7))
-    };
-    let insights = catalog.list(Kind::ZoneInsight);
-    insights.iter().filter(is_older).map(|insight| insight.name().to_owned()).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
@@ -13,13 +13,15 @@ use ursa_model::{
         dataplane_insight::DataplaneInsight,
         mesh_identity::{MeshIdentity, MeshIdentityStatus},
         mesh_trust::MeshTrustStatus,
+        zone_insight::ZoneInsight,
     },
     labels,
+    release::UrsaRelease,
 };
 use ursa_policy::{
     DestinationPort, ParsedResource, ProxyPolicies,
-    access::{AcceptedCallers, ProxyCertificate},
-    identity,
+    access::{AcceptedCallers, PortAccess, ProxyCertificate},
+    identity::{self, WorkloadNames},
 };
 use ursa_state::ResourceCatalog;
 use ursa_traffic::{CalledServicePort, TrafficEdge};
@@ -64,6 +66,9 @@ pub struct MeshDiagnosisState<'a> {
     /// The proxies that have lost their Dataplane but may still run, each with the time of that loss.
     pub(super) lost: Vec<(Arc<ParsedResource<Dataplane>>, Timestamp)>,
     identities: Vec<Arc<ParsedResource<MeshIdentity>>>,
+    /// The ServiceAccounts that a CronJob shares with another workload, as `ZONE/NAMESPACE/NAME`. Only the cluster knows a CronJob without Pods.
+    pub(crate) shared_accounts: BTreeSet<String>,
+    older_zones: OnceLock<Vec<String>>,
     /// A cache of the merged policies, by the name of the proxy.
     matched: Mutex<BTreeMap<String, Arc<ProxyPolicies>>>,
 }
@@ -81,6 +86,8 @@ impl<'a> MeshDiagnosisState<'a> {
             proxies: inspect::dataplanes(catalog, mesh),
             lost: Vec::new(),
             identities: identities.filter_map(|r| ParsedResource::parse(r).ok()).map(Arc::new).collect(),
+            shared_accounts: BTreeSet::new(),
+            older_zones: OnceLock::new(),
             matched: Mutex::default(),
         }
     }
@@ -96,6 +103,53 @@ impl<'a> MeshDiagnosisState<'a> {
         };
         self.lost = lost.iter().filter(|one| one.mesh == self.mesh).filter_map(read).collect();
         self
+    }
+
+    /// Adds the ServiceAccounts that several workloads share although their Pods do not show it, as `ZONE/NAMESPACE/NAME`.
+    #[must_use]
+    pub fn with_shared_accounts(self, shared_accounts: BTreeSet<String>) -> Self {
+        Self { shared_accounts, ..self }
+    }
+
+    /// The zone of this control plane. It is empty at a global one.
+    pub(super) fn here(&self) -> &str {
+        self.here.unwrap_or_default()
+    }
+
+    /// Returns the zones of Kuma, and of Ursa before 0.8. They read only the SPIFFE ID in a certificate.
+    pub(crate) fn older_zones(&self) -> &[String] {
+        self.older_zones.get_or_init(|| {
+            let is_older = |insight: &&Arc<Resource>| {
+                insight
+                    .spec::<ZoneInsight>()
+                    .is_ok_and(|spec| spec.release() <= Some(UrsaRelease::V0_7))
+            };
+            let insights = self.catalog.list(Kind::ZoneInsight);
+            insights.iter().filter(is_older).map(|insight| insight.name().to_owned()).collect()
+        })
+    }
+
+    pub(crate) fn is_older_zone(&self, zone: &str) -> bool {
+        self.older_zones().iter().any(|older| older == zone)
+    }
+
+    /// Returns the workload that a proxy's certificate names.
+    pub(crate) fn certified_workload(&self, proxy: &ParsedResource<Dataplane>) -> Option<WorkloadNames> {
+        let names = WorkloadNames::of(&proxy.resource)?;
+        let is_omitted = self
+            .insight(&proxy.resource)
+            .and_then(|insight| insight.mtls)
+            .is_some_and(|mtls| mtls.omits_workload);
+        (!is_omitted && !self.has_spire_identity(proxy) && !self.is_older_zone(self.zone(&proxy.resource))).then_some(names)
+    }
+
+    /// Returns the access to an inbound or listener of a proxy.
+    pub(crate) fn access(&self, proxy: &ParsedResource<Dataplane>, section: &str, is_http: bool) -> PortAccess {
+        let mut access = PortAccess::new(&self.matched(proxy), section, self.accepts(proxy, section), is_http);
+        if self.is_older_zone(self.zone(&proxy.resource)) {
+            access.plain_text_paths.clear();
+        }
+        access
     }
 
     /// Returns when a proxy was lost, or `None` if it has a Dataplane.
@@ -214,7 +268,7 @@ impl<'a> MeshDiagnosisState<'a> {
 
     /// Returns the SPIFFE ID that a proxy with these labels gets in `zone`. While another MeshIdentity takes over, the ID of the proxy's
     /// present certificate is there too.
-    pub(super) fn spiffe_ids(&self, proxy: &ParsedResource<Dataplane>, zone: &str) -> BTreeSet<String> {
+    pub(crate) fn spiffe_ids(&self, proxy: &ParsedResource<Dataplane>, zone: &str) -> BTreeSet<String> {
         let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
         let selecting = identity::selecting(of_zone, proxy);
         let issuer = selecting.first().filter(|issuer| issuer.spec.provider.is_some());

@@ -26,6 +26,7 @@ mod branches;
 mod call_path;
 mod called;
 mod caller;
+pub(crate) mod callers;
 pub(crate) mod calls;
 pub mod counters;
 mod cut_off;
@@ -45,6 +46,7 @@ mod routes;
 pub(crate) mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod unlisted;
 pub mod ways;
 mod without_sidecar;
 mod zone_copies;
@@ -341,6 +343,10 @@ pub fn explain(asked: &CallDiagnosisInput<'_>) -> CallExplanation {
         return CallExplanation { steps, ends: None };
     };
     let (found, finding) = name::find(&state, &caller, asked.service);
+    if let Some(findings) = found.is_none().then(|| unlisted::explain(&state, &caller, asked.service)).flatten() {
+        steps.extend(findings);
+        return CallExplanation { steps, ends: None };
+    }
     if let Some((finding, ends)) = found.is_none().then(|| outside::explain(&state, &caller, asked.service)).flatten() {
         steps.push(finding);
         return CallExplanation { steps, ends };

@@ -11,26 +11,27 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey,
+    Kind, Labels, Resource, ResourceKey, application,
     hash::hashed,
     kind::{
         dataplane::Dataplane,
         mesh_service::is_behind,
-        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch},
+        mesh_traffic_permission::{MeshTrafficPermission, PermissionMatch, SniMatch, SniMatchType},
     },
-    labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, UNIVERSAL, WORKLOAD},
+    labels::{ENV, K8S_CONTROLLER, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, MANAGED_BY, UNIVERSAL, WORKLOAD, WORKLOAD_NAME},
     read::nearest,
 };
 use ursa_policy::{
     ParsedResource, ServiceDestination,
     access::{AccessCall, PermissionLists},
-    select::has_labels,
+    select::{has_labels, inbound_section},
 };
 use ursa_state::ControlPlaneRole;
 
 use self::denial::DenialName;
 pub(crate) use self::{denial::ShutOutCallers, service::ServiceName};
 use super::{
+    callers::{self, CallerIdentity, IdentityHolders},
     mesh::{MeshDiagnosisState, listed},
     permission::MAX_PROXIES,
     targets,
@@ -59,6 +60,10 @@ pub struct CallerServicePair {
     pub lifts: bool,
     /// Whether a caller without a proxy is accepted.
     pub not_running: bool,
+    /// The ServiceAccount of a caller that has no Pod now, such as a CronJob. If it is empty, such a caller is itself a ServiceAccount.
+    pub account: String,
+    /// For the caller `outside`: the only path that it gets. An empty text opens the whole port.
+    pub path: String,
 }
 
 /// The permissions that allow or deny the calls of one caller to one service.
@@ -81,6 +86,17 @@ pub struct CallerServicePermissions {
     /// The caller and the service with their namespaces, as arguments of the command.
     pub full_names: String,
     pub warnings: BTreeSet<String>,
+}
+
+/// A caller that the user has named.
+#[derive(Default)]
+struct NamedCaller {
+    /// The name with its namespace, and with its zone if the user gave one.
+    name: String,
+    /// What the certificates of its proxies say.
+    identities: BTreeSet<CallerIdentity>,
+    /// The entries by which a permission names it.
+    entries: Vec<PermissionMatch>,
 }
 
 /// The proxies that one policy selects.
@@ -158,16 +174,28 @@ fn readable_name(title: &str, parts: &Value) -> String {
     hashed("", readable.trim_matches('-'), &[&parts.to_string()])
 }
 
-/// Returns the proxy that a workload of machines, or `SERVICEACCOUNT.NAMESPACE`, will have.
-fn future_proxy(state: &MeshDiagnosisState<'_>, name: &str) -> Result<Proxy, String> {
+/// Returns the proxy that a workload of machines will have, or a Pod of `NAME.NAMESPACE`. Without an `account`, that is its ServiceAccount.
+fn future_proxy(state: &MeshDiagnosisState<'_>, name: &str, account: &str) -> Result<Proxy, String> {
+    let application = application::of_name(without_namespace(name));
     let labels = match name.rsplit_once('.') {
         None => vec![(WORKLOAD, name), (ENV, UNIVERSAL)],
-        Some((account, namespace)) => vec![
-            (WORKLOAD, account),
-            (ENV, KUBERNETES),
-            (K8S_SERVICE_ACCOUNT, account),
-            (K8S_NAMESPACE, namespace),
-        ],
+        Some((own, namespace)) => {
+            let account = if account.is_empty() { own } else { account };
+            let mut labels = vec![
+                (WORKLOAD, account),
+                (ENV, KUBERNETES),
+                (K8S_SERVICE_ACCOUNT, account),
+                (K8S_NAMESPACE, namespace),
+            ];
+            if account != own {
+                labels.extend([
+                    (MANAGED_BY, K8S_CONTROLLER),
+                    (WORKLOAD_NAME, own),
+                    (application::LABEL, &application),
+                ]);
+            }
+            labels
+        }
     };
     let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let key = ResourceKey::new(Kind::Dataplane, state.mesh, name).map_err(|_| format!("{name:?} cannot be the name of a workload"))?;
@@ -182,6 +210,9 @@ impl CallerServicePair {
     pub fn permissions(&self, state: &MeshDiagnosisState<'_>) -> Result<CallerServicePermissions, String> {
         if self.caller.len().max(self.service.len()) > MAX_TEXT {
             return Err(format!("a name has at most {MAX_TEXT} characters"));
+        }
+        if !self.path.is_empty() {
+            return Err("only the caller `outside` takes a path: write a MeshTrafficPermission for the paths of other callers".to_owned());
         }
         let mut found = CallerServicePermissions::default();
         match self.denies {
@@ -216,14 +247,18 @@ impl CallerServicePair {
     }
 
     fn allow(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
-        let (caller, ids) = self.identities(state, found)?;
+        let NamedCaller {
+            name: caller,
+            identities: ids,
+            entries,
+        } = self.find_caller(state, found)?;
         let (name, selections) = self.selections(state, &mut found.warnings)?;
         let service = &name.full;
         let named: BTreeMap<String, &Selection> = selections.iter().map(|one| (one.policy_name(&caller, service), one)).collect();
         for (name, selection) in &named {
             let denying = selection.denying(state, &ids).into_iter();
             found.denied_by.extend(denying.filter(|policy| !named.contains_key(policy)));
-            found.items.push(self.policy(state, name, selection, &ids));
+            found.items.push(self.policy(state, name, selection, &entries));
         }
         let denial = DenialName::new(&caller, &name.to_string());
         found.denial = denial.stored(state);
@@ -233,14 +268,28 @@ impl CallerServicePair {
         Ok(())
     }
 
-    /// Returns the caller's full name and its SPIFFE IDs. A denial also has the IDs of the zones in which the caller does not run now.
-    fn identities(
-        &self,
-        state: &MeshDiagnosisState<'_>,
-        found: &mut CallerServicePermissions,
-    ) -> Result<(String, BTreeSet<String>), String> {
+    /// Whether a zone before 0.8 checks some of the calls, so that only the caller's ID counts.
+    fn is_checked_by_older_zone(&self, state: &MeshDiagnosisState<'_>) -> bool {
+        let is_older = |proxy: &Arc<Proxy>| state.is_older_zone(state.zone(&proxy.resource));
+        let has_older = |selection: &Selection| selection.all_proxies(state).any(is_older);
+        match self.selections(state, &mut BTreeSet::new()) {
+            Ok((_, selections)) => selections.iter().any(has_older),
+            Err(_) => !state.older_zones().is_empty(),
+        }
+    }
+
+    /// Finds the caller. A denial also has the IDs of the zones in which the caller does not run now.
+    fn find_caller(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<NamedCaller, String> {
         if self.caller.starts_with("spiffe://") {
-            return Ok((self.caller.clone(), [self.caller.clone()].into()));
+            return Ok(NamedCaller {
+                name: self.caller.clone(),
+                identities: [CallerIdentity {
+                    id: self.caller.clone(),
+                    workload: None,
+                }]
+                .into(),
+                entries: callers::entries(&self.caller, None, false),
+            });
         }
         let (zone, name) = split_zone(&self.caller);
         let zones = zones(state, zone)?;
@@ -267,10 +316,12 @@ impl CallerServicePair {
                 .any(|one| is_behind(&one.resource, &one.spec.selector, &proxy.resource))
         };
         let meanings: [&dyn Fn(&Proxy) -> bool; 3] = [&|proxy| workload(proxy) == name, &serves, &|proxy| account(proxy) == name];
-        let meaning = meanings.into_iter().find(|is_meant| proxies().any(is_meant));
+        let meaning = meanings.into_iter().enumerate().find(|(_, is_meant)| proxies().any(is_meant));
+        let means_account = meaning.is_some_and(|(index, _)| index == 2);
+        let meaning = meaning.map(|(_, is_meant)| is_meant);
         let (mut own, others): (Vec<&Proxy>, Vec<&Proxy>) = proxies().partition(|proxy| meaning.is_some_and(|is_meant| is_meant(proxy)));
-        let future;
-        if own.is_empty() {
+        let (future, is_idle) = (future_proxy(state, &name, &self.account), own.is_empty());
+        if is_idle {
             if !self.not_running {
                 known.remove(&name);
                 let advice = match state.catalog.role == ControlPlaneRole::Global {
@@ -283,28 +334,53 @@ impl CallerServicePair {
                     self.caller, state.mesh
                 ));
             }
-            future = future_proxy(state, &name)?;
-            own.push(&future);
+            own.push(future.as_ref()?);
         }
         let present = |proxy: &Proxy| state.spiffe_ids(proxy, state.zone(&proxy.resource));
-        let distinct: BTreeMap<BTreeSet<String>, &Proxy> = own.into_iter().map(|proxy| (present(proxy), proxy)).collect();
-        let mut ids = BTreeSet::new();
-        for (present, proxy) in distinct {
-            let of_proxy = match self.denies || self.not_running {
+        let is_older = self.is_checked_by_older_zone(state);
+        let certified = |proxy: &Proxy| state.certified_workload(proxy).filter(|_| !is_older);
+        let distinct = BTreeMap::from_iter(own.into_iter().map(|proxy| ((present(proxy), certified(proxy)), proxy)));
+        let (holders, mut caller) = (IdentityHolders::new(state), NamedCaller::default());
+        let is_shared = is_idle || distinct.keys().flat_map(|(ids, _)| ids).any(|id| holders.is_shared(id));
+        for ((present, names), proxy) in distinct {
+            let ids = match self.denies || self.not_running {
                 true => zones.iter().flat_map(|zone| state.spiffe_ids(proxy, zone)).collect(),
                 false => present,
             };
-            if of_proxy.is_empty() {
+            if ids.is_empty() {
                 return Err(format!("{name} {NO_IDENTITY}"));
             }
-            ids.extend(of_proxy);
+            for id in ids {
+                let entries = callers::entries(&id, names.as_ref().filter(|_| is_shared && !means_account), is_idle);
+                caller.entries.extend(entries);
+                caller.identities.insert(CallerIdentity {
+                    id,
+                    workload: names.clone(),
+                });
+            }
         }
-        found.same_identity = others
-            .into_iter()
-            .filter(|proxy| !present(proxy).is_disjoint(&ids))
-            .map(workload)
-            .collect();
-        Ok((zone.map_or(name.clone(), |zone| format!("{zone}/{name}")), ids))
+        let own_ids = BTreeSet::from_iter(caller.identities.iter().map(|identity| &identity.id));
+        let is_matched = |proxy: &&Proxy| {
+            let matches = |id: &String| {
+                let names = certified(proxy);
+                caller
+                    .entries
+                    .iter()
+                    .any(|entry| AccessCall::new(id, names.as_ref(), "").is_caller_of(entry))
+            };
+            present(proxy).iter().filter(|id| own_ids.contains(id)).any(matches)
+        };
+        let (releases, strangers): (Vec<&Proxy>, Vec<&Proxy>) = others.into_iter().filter(is_matched).partition(|proxy| {
+            let own = caller.identities.iter().filter_map(|identity| identity.workload.as_ref());
+            certified(proxy).is_some_and(|names| own.into_iter().any(|own| own.application == names.application))
+        });
+        found.same_identity = strangers.into_iter().map(workload).collect();
+        let releases = listed(BTreeSet::from_iter(releases.into_iter().map(workload)));
+        found
+            .warnings
+            .extend((!releases.is_empty()).then(|| format!("this also applies to the other releases of {name}: {releases}")));
+        caller.name = zone.map_or(name.clone(), |zone| format!("{zone}/{name}"));
+        Ok(caller)
     }
 
     pub(crate) fn unserved(&self) -> String {
@@ -314,21 +390,23 @@ impl CallerServicePair {
         )
     }
 
-    fn policy(&self, state: &MeshDiagnosisState<'_>, name: &str, selection: &Selection, ids: &BTreeSet<String>) -> Value {
+    fn policy(&self, state: &MeshDiagnosisState<'_>, name: &str, selection: &Selection, new: &[PermissionMatch]) -> Value {
         // Keep the stored IDs of other trust domains: the caller may have no proxy in a zone just now.
-        let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
+        let domain = |entry: &PermissionMatch| entry.spiffe_id.as_ref()?.value.split('/').nth(2).map(str::to_owned);
         let rules = stored(state, name).into_iter().flat_map(|stored| stored.rules);
         let entries = rules.flat_map(|rule| if self.denies { rule.default.deny } else { rule.default.allow });
-        let entries = entries.filter(|entry| !entry.names_requests());
+        let entries = entries.filter(|entry| !entry.names_requests() && entry.spiffe_id.is_some());
         // A denial keeps all its IDs: a certificate of the caller's earlier ServiceAccount is still valid.
-        let kept = entries
-            .filter_map(|entry| Some(entry.spiffe_id?.value))
-            .filter(|old| self.denies || ids.iter().all(|id| domain(id) != domain(old)));
-        let all: BTreeSet<String> = kept.chain(ids.iter().cloned()).collect();
-        let exact = |value: &str| json!({"type": "Exact", "value": value});
-        let entry = |id: &String| match &selection.sni {
-            Some(sni) => json!({"spiffeID": exact(id), "sni": exact(sni)}),
-            None => json!({"spiffeID": exact(id)}),
+        let kept = entries.filter(|old| self.denies || new.iter().all(|entry| domain(entry) != domain(old)));
+        let all = BTreeSet::from_iter(kept.chain(new.iter().cloned()).map(|entry| (entry.spiffe_id, entry.workload)));
+        let entry = |(spiffe_id, workload)| PermissionMatch {
+            spiffe_id,
+            workload,
+            sni: selection.sni.clone().map(|value| SniMatch {
+                kind: SniMatchType::Exact,
+                value,
+            }),
+            ..PermissionMatch::default()
         };
         let mut target = match selection.labels.is_empty() && self.service.is_empty() {
             true => json!({"kind": "Mesh"}),
@@ -337,7 +415,10 @@ impl CallerServicePair {
         if let Some(section) = &selection.section {
             target["sectionName"] = json!(section);
         }
-        let (list, entries) = (if self.denies { "deny" } else { "allow" }, Vec::from_iter(all.iter().map(entry)));
+        let (list, entries) = (
+            if self.denies { "deny" } else { "allow" },
+            Vec::from_iter(all.into_iter().map(entry)),
+        );
         let mut policy = json!({"type": Kind::MeshTrafficPermission.name(), "mesh": state.mesh, "name": name,
             "spec": {"targetRef": target, "rules": [{"default": {list: entries}}]}});
         state.label_origin(&mut policy);
@@ -361,10 +442,13 @@ impl Selection {
         )
     }
 
+    fn all_proxies<'s>(&'s self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = &'s Arc<Proxy>> {
+        state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &self.labels))
+    }
+
     /// Yields the first of the selected proxies.
     fn proxies<'s>(&'s self, state: &'s MeshDiagnosisState<'_>) -> impl Iterator<Item = &'s Arc<Proxy>> {
-        let selected = state.proxies.iter().filter(|proxy| has_labels(&proxy.resource, &self.labels));
-        selected.take(MAX_PROXIES)
+        self.all_proxies(state).take(MAX_PROXIES)
     }
 
     /// Yields the selected inbounds and listeners, each with its proxy.
@@ -373,7 +457,7 @@ impl Selection {
             let sections = Vec::from_iter(state.matched(proxy).inbound.keys().cloned());
             sections.into_iter().map(move |section| (&**proxy, section))
         });
-        all.filter(|(_, section)| self.section.as_ref().is_none_or(|own| own == section))
+        all.filter(|(proxy, section)| self.section.as_ref().is_none_or(|own| inbound_section(proxy, own) == *section))
     }
 
     /// Yields the permissions of each selected port.
@@ -382,18 +466,18 @@ impl Selection {
             .map(|(proxy, section)| PermissionLists::at(&state.matched(proxy), &section))
     }
 
-    /// Returns the calls that the caller with this SPIFFE ID makes here.
-    fn call<'s>(&'s self, id: &'s str) -> AccessCall<'s> {
-        AccessCall::new(id, self.sni.as_deref().unwrap_or_default())
+    /// Returns the calls that a caller makes here.
+    fn call<'s>(&'s self, caller: &'s CallerIdentity) -> AccessCall<'s> {
+        caller.call(self.sni.as_deref().unwrap_or_default())
     }
 
     /// Whether an entry of a permission is about one of the `ids` here.
-    fn is_about(&self, entry: &PermissionMatch, ids: &BTreeSet<String>) -> bool {
+    fn is_about(&self, entry: &PermissionMatch, ids: &BTreeSet<CallerIdentity>) -> bool {
         ids.iter().any(|id| self.call(id).is_caller_of(entry))
     }
 
     /// Returns the names of the policies by which a selected proxy denies all calls of one of the `ids`.
-    fn denying(&self, state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+    fn denying(&self, state: &MeshDiagnosisState<'_>, ids: &BTreeSet<CallerIdentity>) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for lists in self.permissions(state) {
             let denying = ids.iter().flat_map(|id| lists.denying(self.call(id)));

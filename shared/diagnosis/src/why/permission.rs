@@ -18,6 +18,7 @@ use ursa_policy::{
 use super::{
     CallFinding, CallStep,
     called::{ServingProxy, Target},
+    callers::{self, IdentityHolders},
     follow, guards,
     mesh::{MeshDiagnosisState, Security, listed},
     pair::qualified,
@@ -41,8 +42,12 @@ enum Decision {
     BadPath(&'static str),
     /// No policy allows the caller.
     Unlisted,
-    /// The caller presents no certificate.
-    Unproven,
+    /// The caller presents no certificate. The text lists the paths at which its GET requests get in.
+    Unproven(String),
+    /// The caller presents no certificate, and asks for one of those paths.
+    PlainTextPath,
+    /// Only an audit lets the caller in.
+    Audited,
     /// The proxy accepts no calls at all, for this reason.
     Closed(String),
     /// The proxy has no certificate, and a permission restricts the callers of its port.
@@ -57,7 +62,10 @@ enum Decision {
 
 impl Decision {
     fn lets_in(&self) -> bool {
-        matches!(self, Self::Allowed(_) | Self::Limited(_) | Self::Everybody | Self::Unchecked(_))
+        matches!(
+            self,
+            Self::Allowed(_) | Self::Limited(_) | Self::Everybody | Self::Unchecked(_) | Self::PlainTextPath | Self::Audited
+        )
     }
 }
 
@@ -75,8 +83,10 @@ pub(super) fn check(
         Security::Certificate(id) => Some(id),
         Security::None | Security::Missing(_) => None,
     };
+    let workload = state.certified_workload(caller).filter(|_| !state.is_older_zone(&target.zone));
     let call = AccessCall {
         id: id.as_deref().unwrap_or_default(),
+        workload: workload.as_ref(),
         sni: &target.sni,
         path,
     };
@@ -98,9 +108,21 @@ pub(super) fn check(
                 advice,
             ));
         }
+        if all().any(|decision| *decision == Decision::Audited) {
+            let message = "Only `ursactl lock --audit` lets it in: the audited permissions would refuse it";
+            return Some(CallFinding::warning(
+                CallStep::Permission,
+                message,
+                "`ursactl allow` gives it a permission",
+            ));
+        }
         return Some(CallFinding::ok(
             CallStep::Permission,
             match decision {
+                Decision::PlainTextPath => format!(
+                    "{name} lets GET {} in without a certificate, and no other method",
+                    path.unwrap_or_default()
+                ),
                 Decision::Allowed(policy) => format!("MeshTrafficPermission {policy} lets it in"),
                 _ => format!("{name} lets everybody in"),
             },
@@ -133,7 +155,10 @@ fn refused(
     refusal: &Decision,
     call: AccessCall<'_>,
 ) -> CallFinding {
-    let AccessCall { id, path, .. } = call;
+    let AccessCall { id, workload, path, .. } = call;
+    let entry = entry_for(state, call);
+    let named = workload.filter(|_| entry.workload.is_some());
+    let identity = named.map_or_else(|| id.to_owned(), |names| format!("{id} ({})", names.workload));
     let at = path.map(|path| format!(" at {path}")).unwrap_or_default();
     let (name, caller_name) = (by.proxy.resource.display_name(), caller.resource.display_name());
     let failed = |message: String, advice: String| CallFinding::failed(CallStep::Permission, message, advice);
@@ -141,7 +166,7 @@ fn refused(
         Decision::Denied(policy) => failed(
             format!(
                 "MeshTrafficPermission {policy} denies {}{at}",
-                if id.is_empty() { caller_name } else { id }
+                if id.is_empty() { caller_name } else { &identity }
             ),
             match state
                 .catalog
@@ -153,9 +178,12 @@ fn refused(
                 false => format!("Take it out of `deny`: `ursactl edit meshtrafficpermission {policy}`"),
             },
         ),
-        Decision::Unproven => failed(
-            format!("{name} takes only callers with a certificate, and {caller_name} has none"),
-            "Give the caller an identity, or run `ursactl allow outside SERVICE`, which writes a MeshTLS with `mode: Permissive`"
+        Decision::Unproven(paths) => failed(
+            match paths.as_str() {
+                "" => format!("{name} takes only callers with a certificate, and {caller_name} has none"),
+                paths => format!("{caller_name} has no certificate, so {name} lets only its GET requests for {paths} in"),
+            },
+            "Give the caller an identity, or run `ursactl allow outside SERVICE`, which writes a MeshTLS with `mode: Permissive`. With `--path`, it opens only one path"
                 .to_owned(),
         ),
         Decision::Closed(why) => failed(
@@ -187,10 +215,10 @@ fn refused(
             format!("{name} checks paths, and refuses {what}: {}", path.unwrap_or_default()),
             "Let the caller send a plain path".to_owned(),
         ),
-        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) => CallFinding {
-            example: Some(a_permission(state, caller, target, by, id)),
+        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) | Decision::PlainTextPath | Decision::Audited => CallFinding {
+            example: Some(a_permission(state, caller, target, by, &entry)),
             ..failed(
-                format!("No MeshTrafficPermission lets {id} call {}{at}", target.title),
+                format!("No MeshTrafficPermission lets {identity} call {}{at}", target.title),
                 "Apply one that allows it".to_owned(),
             )
         },
@@ -210,12 +238,7 @@ fn decide(
     }
     let matched = state.matched(&served.proxy);
     let guards = guards::of(survey, &matched, target, served, void);
-    let access = PortAccess::new(
-        &matched,
-        &served.section,
-        state.accepts(&served.proxy, &served.section),
-        guards.is_http,
-    );
+    let access = state.access(&served.proxy, &served.section, guards.is_http);
     let checks_paths = access.reads_paths() || guards.reads_paths;
     let path = match call.path.filter(|_| checks_paths).map(request::protect).transpose() {
         Ok(path) => path,
@@ -231,7 +254,12 @@ fn decide(
         (Some(TlsReadiness::NotReady), AcceptedCallers::CertifiedOrPlainText) if !target.is_other_zone => "",
         _ => call.id,
     };
-    let decision = explain(access.decide(AccessCall { id, path, ..call }), guards.deciders);
+    let call_here = AccessCall { id, path, ..call };
+    let decision = match explain(&access, call_here, guards.deciders) {
+        Decision::PlainTextPath => return Decision::PlainTextPath,
+        Decision::Allowed(_) if access.is_only_audited(call_here) => Decision::Audited,
+        decision => decision,
+    };
     match (guards.refusal, guards.gap) {
         (Some(refusal), _) if decision.lets_in() || (call.id.is_empty() && matches!(decision, Decision::Denied(_)) && !access.is_http) => {
             Decision::Blocked(refusal)
@@ -268,24 +296,31 @@ pub(super) fn lets_outside_in(state: &MeshDiagnosisState<'_>, port: &ursa_traffi
     })
 }
 
-/// Describes a decision. `deciders` has a sentence for each MeshJWT and authorization service that the proxy asks afterwards.
-fn explain(decision: AccessDecision, deciders: Vec<String>) -> Decision {
+/// Decides about a call. `deciders` has a sentence for each MeshJWT and authorization service that the proxy asks afterwards.
+fn explain(access: &PortAccess, call: AccessCall<'_>, deciders: Vec<String>) -> Decision {
     let sentences = |verb: &str, entries: &[(Kri, PermissionMatch)]| {
         let sentence =
             |(policy, entry): &(Kri, PermissionMatch)| format!("MeshTrafficPermission {} {verb} {}", policy.name, entry.requests());
         Vec::from_iter(entries.iter().map(sentence))
     };
-    match decision {
+    match access.decide(call) {
         AccessDecision::Closed => Decision::Uncertified,
-        AccessDecision::NeedsCertificate => Decision::Unproven,
+        AccessDecision::NeedsCertificate => Decision::Unproven(listed(&access.plain_text_paths)),
         AccessDecision::Denied(policy) => Decision::Denied(policy.name),
         AccessDecision::NotAllowed => Decision::Unlisted,
-        AccessDecision::Allowed(_) if !deciders.is_empty() => Decision::Limited(listed(deciders)),
+        AccessDecision::Allowed(_) | AccessDecision::PlainTextPath if !deciders.is_empty() => Decision::Limited(listed(deciders)),
+        AccessDecision::PlainTextPath => Decision::PlainTextPath,
         AccessDecision::Allowed(by) => by.map_or(Decision::Everybody, |policy| Decision::Allowed(policy.name)),
         AccessDecision::Depends { allowed, denied } => Decision::Limited(listed(
             [sentences("allows", &allowed), sentences("denies", &denied), deciders].concat(),
         )),
     }
+}
+
+/// Returns the entry by which a permission names a caller.
+fn entry_for(state: &MeshDiagnosisState<'_>, call: AccessCall<'_>) -> PermissionMatch {
+    let names = call.workload.filter(|_| IdentityHolders::new(state).is_shared(call.id));
+    callers::entries(call.id, names, false).swap_remove(0)
 }
 
 /// An example policy that allows only this caller to call this target.
@@ -294,19 +329,19 @@ fn a_permission(
     caller: &ParsedResource<Dataplane>,
     target: &Target<'_>,
     by: &ServingProxy,
-    id: &str,
+    entry: &PermissionMatch,
 ) -> serde_json::Value {
     let resource = target.backend.destination.resource();
-    let workload = by.proxy.resource.label(WORKLOAD).unwrap_or_default();
-    let mut allowed = json!({"spiffeID": {"type": "Exact", "value": id}});
+    let mut allowed = json!(entry);
     if target.is_outside() {
         // An egress serves many destinations, so restrict the permission to this one.
         allowed["sni"] = json!({"type": "Exact", "value": target.sni});
     }
     let service = target.member.filter(|_| target.labels().is_some());
     let labels = service.and_then(|(service, _)| super::targets::labels_of(service, target.proxies.iter().map(|proxy| &*proxy.resource)));
-    let labels = labels.map_or_else(|| json!({WORKLOAD: workload}), |labels| json!(labels));
-    let from = caller.resource.label(WORKLOAD).unwrap_or_else(|| caller.resource.display_name());
+    let labels = labels.unwrap_or_else(|| super::targets::of_workload(&by.proxy.resource));
+    let from = entry.workload.as_deref().or(caller.resource.label(WORKLOAD));
+    let from = from.unwrap_or_else(|| caller.resource.display_name());
     let name = format!(
         "{}-to-{}",
         qualified(from, &caller.resource),
@@ -319,7 +354,9 @@ fn a_permission(
     });
     if !target.is_outside() && by.proxy.spec.networking.inbound.len() > 1 {
         // The proxy's other ports stay closed. The name has the port, so that the example for another port does not replace this one.
-        permission["spec"]["targetRef"]["sectionName"] = json!(by.section);
+        let proxies = target.proxies.iter().map(|proxy| &*proxy.resource);
+        let of_service = service.and_then(|(service, port)| super::targets::section_of(state, service, port, proxies));
+        permission["spec"]["targetRef"]["sectionName"] = json!(of_service.as_ref().unwrap_or(&by.section));
         permission["name"] = json!(format!("{name}-{}", target.backend.port.port));
     }
     state.label_origin(&mut permission);

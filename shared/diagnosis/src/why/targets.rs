@@ -1,11 +1,11 @@
 //! Chooses the proxies that a permission for a service selects. `ursactl allow`, `suggest`, `lock` and the examples of `why` all ask here.
 
 use ursa_model::{
-    Labels, Resource,
+    Labels, Resource, application,
     hash::hashed,
-    kind::mesh_service::MeshService,
-    labels::{DISPLAY_NAME, ENV, K8S_NAMESPACE, WHOLE_HEADLESS},
-    service_labels::behind,
+    kind::mesh_service::{MeshService, MeshServicePort},
+    labels::{DISPLAY_NAME, ENV, K8S_NAMESPACE, WHOLE_HEADLESS, WORKLOAD, WORKLOAD_NAME},
+    service_labels::{behind, port_behind, port_section},
 };
 use ursa_policy::ParsedResource;
 use ursa_traffic::CalledServicePort;
@@ -26,6 +26,36 @@ pub(crate) fn labels_of<'a>(service: &ParsedResource<MeshService>, proxies: impl
         Some(key) => Some(within_namespace(service, [(key, "true".to_owned())].into())),
         None => selector_of(service),
     }
+}
+
+/// Returns the `sectionName` that follows a port of a Kubernetes Service to whichever port of its `proxies` it leads to. Returns `None` if
+/// their zone does not label them for it.
+pub(crate) fn section_of<'a>(
+    state: &MeshDiagnosisState<'_>,
+    service: &ParsedResource<MeshService>,
+    port: &MeshServicePort,
+    proxies: impl IntoIterator<Item = &'a Resource>,
+) -> Option<String> {
+    let name = service
+        .resource
+        .label(SERVICE_NAME)
+        .filter(|name| service.resource.label(&behind(name)).is_some())?;
+    let key = port_behind(name, port.port);
+    let is_labelled = !state.is_older_zone(state.zone(&service.resource)) && proxies.into_iter().all(|proxy| proxy.label(&key).is_some());
+    is_labelled.then(|| port_section(name, port.port))
+}
+
+/// Returns the labels that select the proxies of one workload, with those of its next release if the zone names that.
+pub(crate) fn of_workload(proxy: &Resource) -> Labels {
+    let name = if proxy.label(application::LABEL).is_some() {
+        application::LABEL
+    } else {
+        WORKLOAD_NAME
+    };
+    let mut own = proxy.labels.clone();
+    own.retain(|key, _| [WORKLOAD, K8S_NAMESPACE, name].contains(&key.as_str()));
+    own.entry(WORKLOAD.to_owned()).or_default();
+    own
 }
 
 /// Returns the present selector of a service, limited to its namespace. Returns `None` if it selects nothing.

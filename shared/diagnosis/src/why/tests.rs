@@ -15,6 +15,7 @@ mod evidence;
 mod following;
 mod pages;
 mod pair;
+mod workloads;
 
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";

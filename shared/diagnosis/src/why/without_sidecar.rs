@@ -9,7 +9,7 @@ use ursa_traffic::{TrafficEdge, edge::OUTSIDE};
 
 use super::{
     CallDiagnosisInput, CallExplanation, CallFinding, CallProxyPair, CallStep, branches, called, calls, follow::Call,
-    mesh::MeshDiagnosisState, name, request::Request,
+    mesh::MeshDiagnosisState, name, request::Request, unlisted,
 };
 use crate::{evidence, hazards::MeshCheckCache};
 
@@ -76,6 +76,10 @@ pub(super) fn explain(state: &MeshDiagnosisState<'_>, asked: &CallDiagnosisInput
         first.get_or_insert((caller, backend));
     }
     let Some((caller, backend)) = first else {
+        if let Some(findings) = stand_in(asked.mesh, state.here()).and_then(|caller| unlisted::explain(state, &caller, asked.service)) {
+            steps.extend(findings);
+            return CallExplanation { steps, ends: None };
+        }
         let message = "A caller without a sidecar reaches only the instances of a MeshService";
         steps.push(
             failure.unwrap_or_else(|| CallFinding::failed(CallStep::Name, message, "Name one; `ursactl get meshservices` lists them")),

@@ -12,6 +12,7 @@ use ursa_diagnosis::{
     health::{RECENT_STARTS, note_restarts},
     incident, service_calls,
     services::ServiceHealthList,
+    suggest::LockAudit,
 };
 use ursa_model::{
     Timestamp,
@@ -118,6 +119,11 @@ async fn report(call: &RequestContext, mesh: Option<&str>) -> Result<HealthRepor
     let mut report = report?;
     report.extend(check::wide_scopes::checks(&call.catalog, mesh, &|key| call.may_read(key)));
     report.extend(NamedCheckResult::all("configuration", up_to_date::refusing(&running, mesh)));
+    let audits = super::audits::all(call, mesh).await?;
+    report.extend(NamedCheckResult::all(
+        "audit",
+        audits.iter().map(LockAudit::finding).collect::<Vec<_>>(),
+    ));
     if api.site.is_global() {
         let applied = ZoneSyncStateList {
             revision: newest.revision,

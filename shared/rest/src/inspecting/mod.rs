@@ -1,4 +1,5 @@
 //! Inspects the running mesh: policies of proxies, Envoys, traffic and health.
+mod audits;
 mod confs;
 mod envoy;
 mod evidence;
@@ -14,6 +15,7 @@ mod why;
 
 pub(crate) fn routes() -> Vec<crate::ApiRoute> {
     let all = [
+        audits::routes(),
         confs::routes(),
         envoy::routes(),
         health::routes(),

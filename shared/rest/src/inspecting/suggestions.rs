@@ -15,7 +15,8 @@ use crate::routing::{ApiRoute, RequestContext};
 pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", query: [WINDOW]]
         /// Permissions that allow just the calls that were seen, and rules that no call used
-        GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer_with(call, true, suggest::permissions), Reader;
+        GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer_with(call, true, suggest::permissions), Reader,
+            query: [text("shared", "ServiceAccounts that a workload without Pods shares with others, as `ZONE/NAMESPACE/NAME,…`")];
         /// Timeouts that fit the latency that was seen
         GET "/meshes/{mesh}/_suggestions/timeouts" => |call| answer(call, suggest::timeouts), Reader;
         /// MeshPassthroughs that allow just the hosts outside of the mesh that were called
@@ -44,11 +45,12 @@ async fn answer_with(call: RequestContext, remembered: bool, suggest: Suggest) -
     let (windows, missing) = ask_traffic(&call, wanted).await?;
     let seconds = windows.iter().map(|window| window.seconds).min().unwrap_or(0);
     let (catalog, here) = (call.catalog.clone(), call.api().site.zone().cloned());
+    let shared = call.query.first("shared").split_terminator(',').map(str::to_owned).collect();
     let work = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let flows: Vec<EdgeTraffic> = windows.into_iter().flat_map(|window| window.flows).collect();
         suggest(
-            &MeshDiagnosisState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
+            &MeshDiagnosisState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()).with_shared_accounts(shared),
             &flows,
         )
     });

@@ -29,6 +29,7 @@ use crate::routes;
 use crate::routing::{ApiRoute, RequestContext};
 
 const NOT_RUNNING: &str = "Accept a caller that has no proxy now";
+const ACCOUNT: &str = "With `notRunning`: the ServiceAccount of the caller, which is then a workload";
 const LIFT: &str = "Name the stored policies of the denial, and make none";
 
 pub(super) fn routes() -> Vec<ApiRoute> {
@@ -38,9 +39,11 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             query: [flag("statistics", "`false`: omit the calls of the last minute, and Envoy's counters")];
         /// The policies that would allow or deny the calls of one caller to one service
         GET "/meshes/{mesh}/_permission/{caller}/{service}" => permission, Reader,
-            query: [flag("deny", "Deny the calls"), flag("notRunning", NOT_RUNNING), flag("lift", LIFT)];
+            query: [flag("deny", "Deny the calls"), flag("notRunning", NOT_RUNNING), text("account", ACCOUNT), flag("lift", LIFT),
+                text("path", "For the caller `outside`: open only GET requests for this path")];
         /// The policy that would deny all calls of one caller
-        GET "/meshes/{mesh}/_permission/{caller}" => denial, Reader, query: [flag("notRunning", NOT_RUNNING), flag("lift", LIFT)];
+        GET "/meshes/{mesh}/_permission/{caller}" => denial, Reader,
+            query: [flag("notRunning", NOT_RUNNING), text("account", ACCOUNT), flag("lift", LIFT)];
     }
 }
 
@@ -61,6 +64,8 @@ async fn decide(call: &RequestContext, service: &str, denies: bool) -> HandlerRe
         denies: denies || lifts,
         lifts,
         not_running: call.query.flag("notRunning")?,
+        account: call.query.first("account").to_owned(),
+        path: call.query.first("path").to_owned(),
     };
     let (catalog, mesh, here) = (
         call.catalog.clone(),

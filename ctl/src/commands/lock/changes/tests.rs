@@ -63,7 +63,9 @@ struct Case {
     outside: Vec<PolicySuggestion>,
     ports: Vec<NamespaceSurveyPort>,
     inventory: Inventory,
+    only_scraped: BTreeSet<String>,
     is_strict: bool,
+    is_audit: bool,
 }
 
 impl Case {
@@ -107,7 +109,9 @@ impl Case {
             outside: &self.outside,
             inventory: &self.inventory,
             prefixes: &["east".to_owned()].into(),
+            only_scraped: &self.only_scraped,
             is_strict: self.is_strict,
+            is_audit: self.is_audit,
         });
         changes
     }
@@ -239,4 +243,99 @@ fn second_lock_that_closes_nothing_still_writes_a_new_caller() {
         let second = case.lock();
         assert_eq!((second.delete.len(), second.changes_proxies()), (0, has_new), "{second:?}");
     }
+}
+
+/// Returns the suggestion for these workloads of the ServiceAccount `default`. An empty name means all.
+fn of_default(workloads: &[&str]) -> PolicySuggestion {
+    let id = json!({"type": "Exact", "value": "spiffe://m/ns/shop/sa/default"});
+    let entry = |name: &&str| {
+        if name.is_empty() {
+            json!({"spiffeID": id})
+        } else {
+            json!({"spiffeID": id, "workload": name})
+        }
+    };
+    let mut item = caller(SHOP, "a");
+    item.resource["spec"]["rules"] = json!([{"default": {"allow": Value::from_iter(workloads.iter().map(entry))}}]);
+    item.notes = vec!["store:web: calls".to_owned()];
+    item
+}
+
+#[test]
+fn second_lock_narrows_a_shared_account_to_its_callers_and_allows_nobody_new() {
+    let relock = |stored: &[&str], seen: &[&str]| {
+        let mut case = Case::after(&[of_default(stored).resource, SHOP.lock_mark("m")]);
+        let mut other = caller(SHOP, "b");
+        other.resource["name"] = json!("allowed-by-another-permission");
+        case.items = vec![of_default(seen), other];
+        case.lock()
+    };
+    let narrowed = relock(&[""], &["web"]);
+    assert_eq!(narrowed.put, [of_default(&["web"]).resource]);
+    assert_eq!(
+        lines(&narrowed.cut_off),
+        ["store:web: the other workloads with the ID spiffe://m/ns/shop/sa/default"]
+    );
+    assert!(!relock(&["web"], &["web", "cart"]).changes_proxies());
+}
+
+#[test]
+fn audit_deletes_nothing_and_still_allows_everybody() {
+    let mut case = Case::added();
+    let everybody = allowed_by(&case.stored[0]);
+    (case.items, case.is_audit) = (vec![caller(SHOP, "a")], true);
+    let changes = case.lock();
+    let [_, audit] = &changes.put[..] else { panic!("{changes:?}") };
+    assert!(changes.delete.is_empty() && audit::is_audit(audit) && is_opening(audit));
+    assert_eq!(audit["spec"]["rules"], json!([{"default": {"allowWithShadowDeny": everybody}}]));
+
+    let mut case = Case::added();
+    case.stored[0] = audit.clone();
+    assert!(case.lock().delete.contains(&reference(audit)));
+}
+
+#[test]
+fn scraped_port_is_locked_but_for_its_path() {
+    let policy = |name: &str| {
+        let mut policy = port(SHOP, name).resource;
+        policy["labels"] = json!({ursa_diagnosis::suggest::MONITOR: "true"});
+        policy
+    };
+    let scraped = |unknown: &[&str]| {
+        let mut case = Case::added();
+        case.stored.push(policy("ended"));
+        case.inventory
+            .scrapes
+            .policies
+            .insert("store:80: GET /stats".to_owned(), policy("new"));
+        case.inventory.unknown = unknown.iter().map(|&text| text.to_owned()).collect();
+        case.ports[2].paths.insert("/metrics".to_owned());
+        (case.outside, case.only_scraped) = (vec![port(SHOP, "store")], ["store".to_owned()].into());
+        case.lock()
+    };
+    let changes = scraped(&[]);
+    assert_eq!((names(&changes.put), names(&changes.delete[2..])), (vec!["new"], vec!["ended"]));
+    assert_eq!(lines(&changes.scraped), ["hook:web: GET /metrics", "store:80: GET /stats"]);
+    assert!(
+        !changes.closed.contains("hook:web") && changes.verdict("shop") == "shop is locked.",
+        "{changes:?}"
+    );
+    assert_eq!(scraped(&["monitors: forbidden"]).delete.len(), 2);
+}
+
+#[test]
+fn lock_says_who_else_passes_and_omits_the_calls_during_add() {
+    let mut case = Case::added();
+    case.ports[0].is_allowed = true;
+    case.ports[0].also_allowed.insert("web.shop in east".to_owned());
+    let changes = case.lock();
+    assert!(
+        changes.summary("").contains("identity:\n  store:web: web.shop in east\n"),
+        "{changes:?}"
+    );
+    assert_eq!(
+        changes.verdict("shop"),
+        "shop is locked, except for the workloads that share a caller's identity."
+    );
+    assert_eq!(lines(&changes.cut_off), ["orders:web: calls, unless they have one by now"]);
 }

@@ -22,9 +22,10 @@ use ursa_policy::{
 use ursa_state::{ControlPlaneRole, ResourceCatalog};
 
 use super::{
-    CallerServicePair, CallerServicePermissions, MeshDiagnosisState, Proxy, Selection, ServiceName, listed, readable_name, split_zone,
+    CallerServicePair, CallerServicePermissions, MeshDiagnosisState, NamedCaller, Proxy, Selection, ServiceName, listed, readable_name,
+    split_zone,
 };
-use crate::evidence;
+use crate::{evidence, why::callers::CallerIdentity};
 
 /// The names of a denial, which follow from the full names of its caller and its service.
 pub(super) struct DenialName {
@@ -67,7 +68,7 @@ impl DenialName {
 
 impl CallerServicePair {
     pub(super) fn deny(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
-        let (caller, ids) = self.identities(state, found)?;
+        let NamedCaller { name: caller, entries, .. } = self.find_caller(state, found)?;
         let (service, selections) = match self.service.is_empty() {
             true => (String::new(), [Selection::default()].into()),
             false => self
@@ -82,7 +83,7 @@ impl CallerServicePair {
         }
         let is_for_all_zones = !caller.starts_with("spiffe://") && split_zone(&caller).0.is_none();
         for selection in &selections {
-            let mut policy = self.policy(state, &name.policy(selection), selection, &ids);
+            let mut policy = self.policy(state, &name.policy(selection), selection, &entries);
             policy["labels"][DENIAL] = json!(name.label);
             if is_for_all_zones {
                 policy["labels"][DENY_IN_ALL_ZONES] = json!("true");
@@ -107,9 +108,8 @@ impl CallerServicePair {
 
     /// Finds the policies of the denial. A caller or a service that no longer exists must be written with its namespace.
     pub(super) fn lift(&self, state: &MeshDiagnosisState<'_>, found: &mut CallerServicePermissions) -> Result<(), String> {
-        let (caller, ids) = self
-            .identities(state, &mut CallerServicePermissions::default())
-            .unwrap_or_else(|_| (self.caller.clone(), BTreeSet::new()));
+        let known = self.find_caller(state, &mut CallerServicePermissions::default());
+        let (caller, ids) = known.map_or_else(|_| (self.caller.clone(), BTreeSet::new()), |known| (known.name, known.identities));
         let service = ServiceName::read(state, &self.service).ok();
         let name = DenialName::new(&caller, &service.as_ref().map_or(self.service.clone(), ToString::to_string));
         found.denial = name.stored(state);
@@ -157,12 +157,10 @@ fn denied(policy: &Arc<Resource>) -> Vec<PermissionMatch> {
 }
 
 /// Returns the names of the policies that deny one of the `ids` at any service.
-fn denying_anywhere(state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> BTreeSet<String> {
+fn denying_anywhere(state: &MeshDiagnosisState<'_>, ids: &BTreeSet<CallerIdentity>) -> BTreeSet<String> {
     let names_it = |entry: &PermissionMatch| {
-        entry
-            .spiffe_id
-            .as_ref()
-            .is_some_and(|denied| ids.iter().any(|id| denied.matches(id)))
+        let sni = entry.sni.as_ref().map_or("", |sni| &sni.value);
+        entry.spiffe_id.is_some() && ids.iter().any(|id| id.call(sni).is_caller_of(entry))
     };
     let all = state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh);
     let denying = all.iter().filter(|policy| denied(policy).iter().any(names_it));
@@ -170,7 +168,7 @@ fn denying_anywhere(state: &MeshDiagnosisState<'_>, ids: &BTreeSet<String>) -> B
 }
 
 /// Whether the `allow` lists let a caller make some of the selected calls, but not all.
-pub(super) fn is_partly_allowed(state: &MeshDiagnosisState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<String>) -> bool {
+pub(super) fn is_partly_allowed(state: &MeshDiagnosisState<'_>, selections: &BTreeSet<Selection>, ids: &BTreeSet<CallerIdentity>) -> bool {
     let (mut allows_some, mut allows_all) = (false, true);
     for selection in selections {
         for lists in selection.permissions(state) {
@@ -208,9 +206,12 @@ impl<'a> ShutOutCallers<'a> {
         let parsed = ParsedResource::parse(proxy.clone())
             .ok()
             .filter(|_| proxy.mesh() == self.state.mesh);
+        let names = parsed.as_ref().and_then(|parsed| self.state.certified_workload(parsed));
         let ids = parsed.map(|parsed| self.state.spiffe_ids(&parsed, self.state.zone(proxy)));
-        ids.iter()
-            .flatten()
-            .any(|id| self.denied.iter().any(|entry| AccessCall::new(id, "").is_caller_of(entry)))
+        ids.iter().flatten().any(|id| {
+            self.denied
+                .iter()
+                .any(|entry| AccessCall::new(id, names.as_ref(), "").is_caller_of(entry))
+        })
     }
 }

@@ -42,6 +42,17 @@ fn sections(proxies: &[&Proxy], port: &MeshServicePort) -> BTreeSet<String> {
     inbounds.filter(|one| one.serves(&port.target())).map(|one| one.section()).collect()
 }
 
+/// Returns the values of `sectionName` by which policies select the inbounds behind a port.
+fn written_sections(
+    state: &MeshDiagnosisState<'_>,
+    service: &ParsedResource<MeshService>,
+    proxies: &[&Proxy],
+    port: &MeshServicePort,
+) -> BTreeSet<String> {
+    let of_service = targets::section_of(state, service, port, proxies.iter().map(|proxy| &*proxy.resource));
+    of_service.map_or_else(|| sections(proxies, port), |section| [section].into())
+}
+
 impl<'a> ServiceName<'a> {
     /// Completes a name, or says what is wrong with it.
     pub(crate) fn read(state: &MeshDiagnosisState<'_>, text: &'a str) -> Result<Self, String> {
@@ -102,7 +113,8 @@ impl<'a> ServiceName<'a> {
                 Some(port) => {
                     // A port that the service lacks is a port of its instances, such as that of their metrics.
                     let unlisted = others.filter(|one| ports.is_empty() && (one.section() == port || one.port.to_string() == port));
-                    for section in own.iter().cloned().chain(unlisted.map(|inbound| inbound.section())) {
+                    let listed = ports.iter().flat_map(|port| written_sections(state, service, &proxies, port));
+                    for section in listed.chain(unlisted.map(|inbound| inbound.section())) {
                         add(labels.clone(), Some(section), None);
                     }
                 }
@@ -136,7 +148,7 @@ impl<'a> ServiceName<'a> {
                     };
                     let pods = proxies_of(state, release);
                     // A canary has no Pods between two releases. They will have the ports of the present ones.
-                    let known = Some(sections(&pods, backend.port)).filter(|known| !known.is_empty());
+                    let known = Some(written_sections(state, release, &pods, backend.port)).filter(|known| !known.is_empty());
                     for section in known.unwrap_or_else(|| sections(&proxies, port)) {
                         if let Some(labels) = target(release, &pods) {
                             add(labels, Some(section), None);

@@ -17,6 +17,7 @@ pub(super) fn run(mesh: &mut Mesh, command: &str) -> Result<CallerServicePermiss
         denies: words[0] == "deny",
         lifts: command.contains("--lift"),
         not_running: command.contains("--not-running"),
+        ..CallerServicePair::default()
     };
     let found = pair.permissions(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW).with_lost(&mesh.lost))?;
     for name in &found.denial {

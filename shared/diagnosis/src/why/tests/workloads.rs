@@ -1,0 +1,190 @@
+//! Tests the permissions of workloads that share the ServiceAccount `default`.
+
+use ursa_model::{application, service_labels};
+use ursa_traffic::{CalledServicePort, CallingWorkload, ledger::EdgeTraffic};
+
+use super::pair::{apply, run};
+use super::*;
+use crate::suggest::{self, LockAudit, PolicySuggestions};
+use crate::why::MeshDiagnosisState;
+
+const ID: &str = "spiffe://default.west.mesh.local/ns/shop/sa/default";
+const SHOP: [(&str, &str); 3] = [
+    ("k8s.kuma.io/namespace", "shop"),
+    ("kuma.io/env", "kubernetes"),
+    ("kuma.io/managed-by", "k8s-controller"),
+];
+
+impl Mesh {
+    /// Returns a mesh with the namespace `shop` in zone west, in which the Service `redis` leads to port 6379.
+    fn shop(release: &str) -> Self {
+        let mut mesh = Self::new();
+        let subscriptions = json!([{"connectTime": EARLIER, "version": {"kumaCp": {"version": format!("0.0.0-preview.ursa.{release}")}}}]);
+        let online = json!({"subscriptions": subscriptions, "ursaClosedGuards": true, "ursaZoneDrains": true, "ursaProgress": {}});
+        mesh.observe(Kind::ZoneInsight, "west", Labels::new(), online);
+        ["web", "cart-blue"].into_iter().for_each(|workload| mesh.pod(workload, 8080));
+        mesh.release_redis(6379);
+        mesh
+    }
+
+    fn pod(&self, workload: &str, port: u32) {
+        let (application, port_text) = (application::of_name(workload), port.to_string());
+        let (behind, behind_port) = (service_labels::behind(&application), service_labels::port_behind(&application, 80));
+        let own = [
+            ("app", application.as_str()),
+            ("kuma.io/workload", "default"),
+            ("k8s.kuma.io/service-account", "default"),
+            ("ursa.io/workload-name", workload),
+            (application::LABEL, &application),
+            (&behind, "true"),
+            (&behind_port, &port_text),
+        ];
+        let networking =
+            json!({"address": "10.0.0.2", "inbound": [{"port": port}], "transparentProxying": {"redirectPortOutbound": 15001}});
+        self.proxy(
+            &format!("{workload}-1.shop"),
+            labels("west", &[&SHOP[..], &own].concat()),
+            networking,
+        );
+    }
+
+    fn release_redis(&mut self, port: u32) {
+        self.pod("redis", port);
+        let own = [
+            ("kuma.io/display-name", "redis"),
+            ("k8s.kuma.io/service-name", "redis"),
+            ("service.ursa.io/redis", "true"),
+        ];
+        let spec = json!({"state": "Available", "selector": {"dataplaneLabels": {"matchLabels": {"app": "redis"}}},
+            "ports": [{"port": 80, "targetPort": port}], "identities": [{"type": "SpiffeID", "value": ID}]});
+        self.store(Kind::MeshService, "redis.shop", labels("west", &[SHOP, own].concat()), spec);
+    }
+
+    /// Opens the namespace as `ursactl add` does, or as `lock --audit` does.
+    fn open_shop(&mut self, list: &str, labels: &[(&str, &str)]) {
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/zone": "west", "k8s.kuma.io/namespace": "shop"}});
+        let own = [("ursa.io/unlocked", "recording")].iter().chain(labels);
+        let own = Labels::from_iter(own.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+        let everybody = json!({list: [{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]});
+        for (kind, conf) in [
+            (Kind::MeshTrafficPermission, everybody),
+            (Kind::MeshTLS, json!({"mode": "Permissive"})),
+        ] {
+            self.store(
+                kind,
+                "open",
+                own.clone(),
+                json!({"targetRef": target, "rules": [{"default": conf}]}),
+            );
+        }
+    }
+
+    /// Writes the permissions for the calls of these workloads to `redis`.
+    fn allow_seen(&mut self, workloads: &[&str]) -> PolicySuggestions {
+        let found = suggest::permissions(&MeshDiagnosisState::new(&self.catalog(), "default", None, NOW), &calls(workloads));
+        found.items.iter().for_each(|item| apply(self, &item.resource));
+        found
+    }
+
+    fn passes(&self, workload: &str) -> bool {
+        self.why(&format!("{workload}.shop"), "redis.shop").answer().works
+    }
+}
+
+fn calls(workloads: &[&str]) -> Vec<EdgeTraffic> {
+    Vec::from_iter(workloads.iter().map(|workload| {
+        let mut flow = EdgeTraffic::default();
+        let [zone, namespace] = ["west", "shop"].map(str::to_owned);
+        flow.edge.from = CallingWorkload {
+            zone: zone.clone(),
+            namespace: namespace.clone(),
+            workload: (*workload).to_owned(),
+        };
+        flow.edge.to = CalledServicePort {
+            kind: "MeshService".to_owned(),
+            zone,
+            namespace,
+            name: "redis".to_owned(),
+            port: "80".to_owned(),
+        };
+        flow.edge.mesh = "default".to_owned();
+        flow.identities.insert(ID.to_owned());
+        flow
+    }))
+}
+
+fn also_allowed(found: &PolicySuggestions) -> Vec<&str> {
+    let ports = found.namespaces.iter().flatten().flat_map(|survey| &survey.ports);
+    ports.flat_map(|port| &port.also_allowed).map(String::as_str).collect()
+}
+
+#[test]
+fn lock_allows_a_caller_and_its_next_release_but_no_other_workload_of_its_account() {
+    let mut mesh = Mesh::shop("0.8.0");
+    mesh.open_shop("allow", &[]);
+    assert_eq!(also_allowed(&mesh.allow_seen(&["cart-blue"])), [""; 0]);
+    mesh.delete(Kind::MeshTrafficPermission, "open");
+    mesh.delete(Kind::MeshTLS, "open");
+    mesh.pod("cart-green", 8080);
+    assert_eq!(
+        ["cart-blue", "cart-green", "web"].map(|name| mesh.passes(name)),
+        [true, true, false]
+    );
+    mesh.release_redis(3000);
+    assert_eq!(["cart-blue", "web"].map(|name| mesh.passes(name)), [true, false]);
+}
+
+#[test]
+fn lock_names_who_else_passes_in_a_zone_that_reads_only_ids() {
+    let mut mesh = Mesh::shop("0.7.0");
+    mesh.open_shop("allow", &[]);
+    let found = mesh.allow_seen(&["cart-blue"]);
+    assert!(also_allowed(&found).contains(&"web.shop in west"), "{found:#?}");
+}
+
+#[test]
+fn allow_and_deny_name_one_workload_or_the_whole_account() {
+    let mut mesh = Mesh::shop("0.8.0");
+    for (command, passes) in [
+        ("allow web.shop redis.shop", [true, false]),
+        ("allow default.shop redis.shop", [true, true]),
+        ("deny web.shop redis.shop", [false, true]),
+        ("deny default.shop", [false, false]),
+    ] {
+        let found = run(&mut mesh, command).unwrap();
+        assert_eq!(found.same_identity, [].into(), "{command}");
+        assert_eq!(["web", "cart-blue"].map(|name| mesh.passes(name)), passes, "{command}");
+    }
+}
+
+#[test]
+fn audit_reports_only_the_callers_without_a_permission() {
+    let mut mesh = Mesh::shop("0.8.0");
+    mesh.open_shop("allow", &[]);
+    mesh.allow_seen(&["cart-blue"]);
+    mesh.open_shop("allowWithShadowDeny", &[("ursa.io/audit", "true")]);
+    let catalog = mesh.catalog();
+    let [audit] = &mut LockAudit::all(&catalog, None)[..] else {
+        panic!()
+    };
+    audit.judge(
+        &MeshDiagnosisState::new(&catalog, "default", None, NOW),
+        &calls(&["cart-blue", "web"]),
+    );
+    assert!(mesh.passes("web"));
+    let message = audit.finding().message;
+    assert!(
+        message.ends_with("would refuse the calls of web.shop in west to redis.shop:80 in west"),
+        "{message}"
+    );
+}
+
+#[test]
+fn why_names_a_changed_target_port() {
+    let mut mesh = Mesh::shop("0.8.0");
+    run(&mut mesh, "allow web.shop redis.shop").unwrap();
+    mesh.release_redis(6397);
+    mesh.pod("redis", 6379);
+    let steps = format!("{:?}", mesh.why("web.shop", "redis.shop").steps);
+    assert!(steps.contains("port 80 leads to 6397, and no longer to 6379"), "{steps}");
+}
