@@ -1,11 +1,9 @@
 //! `ursactl allow`: writes the MeshTrafficPermission for one caller and one service. The control plane resolves their names.
 use clap::Args;
-use serde_json::Value;
 use ursa_ctl_client::error::{Error, Result};
 use ursa_diagnosis::listed;
 
 use super::pair::{self, AllowDenyFlags, PairChange};
-use crate::clusters::waiting::require;
 use crate::kinds::part;
 use crate::terminal::{note, warn};
 use crate::wait::Until;
@@ -50,12 +48,6 @@ impl AllowArgs {
             .as_ref()
             .map_or("deny=false".to_owned(), |path| format!("deny=false&path={}", part(path)));
         let found = flags.policies(&mut client, &mesh, &context, &[caller, service], &query)?;
-        // An older control plane ignores the path, and would open the whole port.
-        let is_narrow = |policy: &Value| policy.pointer("/spec/rules/0/default/plainTextPaths").is_some();
-        require(
-            path.is_none() || found.items.iter().all(is_narrow),
-            "--path needs a control plane of Ursa 0.8 or later",
-        )?;
         found
             .warnings
             .iter()

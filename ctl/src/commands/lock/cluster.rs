@@ -177,7 +177,7 @@ impl Inventory {
         let all = cluster.all_of::<Workload>(namespace, &format!("{KINDS},cronjobs.batch"), "")?;
         self.workloads.extend(all.iter().map(|one| (one.name().to_owned(), one.title())));
         let is_shared = |job: &&Workload| all.iter().filter(|one| one.service_account() == job.service_account()).count() > 1;
-        let jobs = all.iter().filter(|one| matches!(one, Workload::CronJob(_)));
+        let jobs = all.iter().filter(|one| matches!(one, Workload::CronJob(_)) && !self.is_older);
         self.shared_accounts
             .extend(jobs.filter(is_shared).map(|job| job.service_account().to_owned()));
         let live = pods::live(cluster, namespace)?;

@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     routes! { [tag: "Inspect", query: [WINDOW]]
         /// Permissions that allow just the calls that were seen, and rules that no call used
         GET "/meshes/{mesh}/_suggestions/permissions" => |call| answer_with(call, true, suggest::permissions), Reader,
-            query: [text("shared", "ServiceAccounts that a workload without Pods shares with others, as `ZONE/NAMESPACE/NAME,…`")];
+            query: [WINDOW, text("shared", "ServiceAccounts that a workload without Pods shares with others, as `ZONE/NAMESPACE/NAME,…`")];
         /// Timeouts that fit the latency that was seen
         GET "/meshes/{mesh}/_suggestions/timeouts" => |call| answer(call, suggest::timeouts), Reader;
         /// MeshPassthroughs that allow just the hosts outside of the mesh that were called
