@@ -24,7 +24,7 @@ test-first-hour: $(NEIGHBOURS)/bin/traefik ## test: ursactl install, add, lock a
 	$(unless_given)$(CARGO) build --locked --bin ursactl
 ifneq ($(TEST),page)
 	@.ci/prerequisites first-hour
-	@TRAEFIK_BIN=$< $(MAKE) --no-print-directory test-kubernetes CHECKS=application
+	@TRAEFIK_BIN=$< PROMETHEUS_BIN=$(NEIGHBOURS)/bin/prometheus $(MAKE) --no-print-directory test-kubernetes CHECKS=application
 endif
 ifneq ($(TEST),application)
 	@TRAEFIK_BIN=$< $(MAKE) --no-print-directory test-kubernetes CHECKS=first-hour

@@ -9,9 +9,11 @@ others() { kubectl -n others "$@"; }
 check_out() {
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -keyout tls.key -out tls.crt \
     -subj /CN=webhook -addext subjectAltName=DNS:webhook.shop.svc
+  kubectl apply -f "$MANIFESTS/crds.yaml"
+  kubectl wait --for condition=Established -f "$MANIFESTS/crds.yaml"
   cp -r "$MANIFESTS/git" .
   sed -i "s|\$CERTIFICATE|$(base64 -w0 tls.crt)|; s|\$KEY|$(base64 -w0 tls.key)|; s|\$TRAEFIK_BIN|$TRAEFIK_BIN|
-    s|\$HOUR|$(date -u -d '12 hours' +%-H)|" git/*.yaml
+    s|\$PROMETHEUS_BIN|$PROMETHEUS_BIN|; s|\$HOUR|$(date -u -d '12 hours' +%-H)|" git/*.yaml
 }
 
 # Waits until each workload of `shop` but the broken one has only new and ready Pods.
@@ -52,6 +54,33 @@ report() { others exec "$1" -c "$1" -- busybox wget -qO- http://127.0.0.1:8080/r
 # call_from CALLER URL...: calls each URL once, on a new connection.
 call_from() { others exec "$1" -c "$1" -- shop call "${@:2}"; }
 
+# call_as WORKLOAD URL...: calls each URL once from a Deployment of `shop`.
+call_as() { shop exec "deploy/$1" -c "${1%-*}" -- shop call "${@:2}"; }
+
+# scraped SECONDS: prints each application with the worst result of its scrapes in that time, which is 1 if all have succeeded.
+scraped() {
+  kubectl -n monitoring exec deploy/prometheus -- busybox wget -qO- --post-data "query=min by (app) (min_over_time(up[$1s]))" \
+    http://127.0.0.1:9090/api/v1/query | jq -r '[.data.result[] | "\(.metric.app)=\(.value[1])"] | sort | join(" ")'
+}
+
+# stranger_requests APPLICATION PORT REQUEST...: prints the status of each request, such as `GET /a`, from a Pod without a sidecar.
+stranger_requests() {
+  local address request
+  address=$(shop get pods -l "app.kubernetes.io/name=$1" -o 'jsonpath={.items[0].status.podIP}')
+  for request in "${@:3}"; do
+    # shellcheck disable=SC2016 # The Pod's shell expands these.
+    others exec stranger -- sh -c '{ printf "%s HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n" "$2"; busybox sleep 1; } | busybox nc "$0" "$1"' \
+      "$address" "$2" "$request" | awk 'NR == 1 { print $2 }'
+  done | xargs
+}
+
+# Releases `stock` at another port.
+move_stock() {
+  sed -i s/8080/3000/ git/stock.yaml
+  flux
+  shop rollout status deployment/stock --timeout 5m
+}
+
 # Makes Redis' replica connect again, and prints how many replicas have acknowledged a write.
 replicate() {
   shop exec redis-0 -c redis -- sh -c 'printf "client kill type replica\nincr writes\nwait 1 90000\n" | redis-cli' | sed -n '$s/^/replicas: /p'
@@ -66,11 +95,11 @@ switch_cart() {
   flux
 }
 
-# Runs the CronJob once, and prints how its Job has ended.
+# run_invoices JOB: runs the CronJob once, and prints how its Job has ended.
 run_invoices() {
-  shop create job invoices-now --from cronjob/invoices
-  until shop get job invoices-now -o 'jsonpath={.status.conditions[*].type}' | grep -E 'Complete|Failed'; do sleep 1; done
-  shop logs job/invoices-now -c invoices
+  shop create job "$1" --from cronjob/invoices
+  until shop get job "$1" -o 'jsonpath={.status.conditions[*].type}' | grep -E 'Complete|Failed'; do sleep 1; done
+  shop logs "job/$1" -c invoices
 }
 
 # Prints the code, the namespace and the service of each open alarm.

@@ -1,6 +1,6 @@
 // The programs of an ordinary application, which knows nothing of a mesh. `make test-first-hour` runs them.
 //
-//	shop serve [NAME=URL...]    serves HTTP at 8080, gRPC at 9000, and greetings at 7000. A request for /NAME calls the URL
+//	shop serve [NAME=URL...]    serves HTTP at PORT or 8080 and at 9102, gRPC at 9000, and greetings at 7000. A request for /NAME calls the URL
 //	shop webhook CERT KEY       serves a validating admission webhook at 8443
 //	shop call URL...            calls each URL once
 //	shop visit NAME=URL...      keeps calling each URL, and serves the results at 8080

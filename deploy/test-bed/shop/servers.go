@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -82,6 +83,8 @@ func serve(routes []string) error {
 	host, _ := os.Hostname()
 	clients[""] = func(context.Context) (string, error) { return host, nil }
 	http.HandleFunc("GET /healthz", func(http.ResponseWriter, *http.Request) {})
+	// Like Prometheus' own library, it answers every method.
+	http.HandleFunc("/metrics", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "shop_up 1") })
 	for name, call := range clients {
 		pattern := "POST /" + name
 		if name == "" {
@@ -112,9 +115,10 @@ func serve(routes []string) error {
 	if err != nil {
 		return err
 	}
-	httpServer, grpcServer := &http.Server{Addr: ":8080", Handler: handler}, grpc.NewServer()
+	httpServer, grpcServer := &http.Server{Addr: ":" + cmp.Or(os.Getenv("PORT"), "8080"), Handler: handler}, grpc.NewServer()
 	pb.RegisterHealthServer(grpcServer, healthServer{health.NewServer()})
 	go func() { exitIfFailed(httpServer.ListenAndServe()) }()
+	go func() { exitIfFailed(http.ListenAndServe(":9102", handler)) }()
 	go func() { exitIfFailed(grpcServer.Serve(grpcListener)) }()
 	go func() { exitIfFailed(greet(greetings, host)) }()
 	stopAfterSigterm(func() { httpServer.Shutdown(context.Background()) }, grpcServer.GracefulStop, func() { greetings.Close() })

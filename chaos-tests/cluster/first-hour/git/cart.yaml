@@ -1,9 +1,5 @@
 # An HTTP service that is released by switching its selector to another color.
 apiVersion: v1
-kind: ServiceAccount
-metadata: { name: cart, namespace: shop }
----
-apiVersion: v1
 kind: Service
 metadata: { name: cart, namespace: shop }
 spec:

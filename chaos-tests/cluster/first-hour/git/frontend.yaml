@@ -4,10 +4,6 @@ kind: Namespace
 metadata: { name: shop }
 ---
 apiVersion: v1
-kind: ServiceAccount
-metadata: { name: frontend, namespace: shop }
----
-apiVersion: v1
 kind: Service
 metadata: { name: frontend, namespace: shop }
 spec:
@@ -26,7 +22,6 @@ spec:
   template:
     metadata: { labels: *labels }
     spec:
-      serviceAccountName: frontend
       containers:
         - name: frontend
           image: localhost/shop:1

@@ -1,4 +1,4 @@
-# One program whose ports have misleading names. It runs as the namespace's default ServiceAccount.
+# One program whose ports have misleading names. It has its metrics at its main port.
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: legacy, namespace: shop }
@@ -6,7 +6,7 @@ spec:
   replicas: 1
   selector: { matchLabels: &labels { app.kubernetes.io/name: legacy, app.kubernetes.io/instance: shop } }
   template:
-    metadata: { labels: *labels }
+    metadata: { labels: *labels, annotations: { prometheus.io/scrape: "true", prometheus.io/port: "8080" } }
     spec:
       containers:
         - name: legacy

@@ -1,9 +1,5 @@
 # A primary and its replica. All clients call the primary by the name of its Pod.
 apiVersion: v1
-kind: ServiceAccount
-metadata: { name: redis, namespace: shop }
----
-apiVersion: v1
 kind: Service
 metadata: { name: redis, namespace: shop }
 spec:
@@ -22,7 +18,6 @@ spec:
   template:
     metadata: { labels: *labels }
     spec:
-      serviceAccountName: redis
       containers:
         - name: redis
           image: localhost/shop:1

@@ -1,8 +1,4 @@
 # A rare caller without a Service. It calls only when the test tells it to.
-apiVersion: v1
-kind: ServiceAccount
-metadata: { name: reports, namespace: shop }
----
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: reports, namespace: shop }
@@ -12,7 +8,6 @@ spec:
   template:
     metadata: { labels: *labels }
     spec:
-      serviceAccountName: reports
       containers:
         - name: reports
           image: localhost/shop:1

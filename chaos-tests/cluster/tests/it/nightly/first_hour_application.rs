@@ -1,7 +1,10 @@
 //! Takes an application that was not written for a mesh through `install`, `add`, `allow`, `lock` and `uninstall`, in one empty cluster.
 //!
 //! `chaos-tests/cluster/first-hour` has the manifests and the shell functions. The Pod `visitor` keeps calling each service through Traefik
-//! and `frontend`. Flux's library applies the manifests again after each step. Only the callers' own results count.
+//! and `frontend`. Flux's library applies the manifests again after each step. Only the callers' own results count. Most workloads
+//! share the ServiceAccount `default`, and a Prometheus without a sidecar scrapes three of them.
+use tokio::time::Instant;
+
 use super::first_hour::steps::{AllowedCallFailures, CommandSteps};
 
 /// The routes of `frontend`. Each calls one service.
@@ -14,7 +17,18 @@ const INNER_PORTS: [&str; 5] = [
     "http://files.shop",
     "greeting://mail.shop:2525",
 ];
-const RARE_CALL: &str = "shop exec deploy/reports -c reports -- shop call grpc://pay:9000 http://cart";
+const RARE_CALL: &str = "call_as reports grpc://pay:9000 http://cart http://stock";
+/// The pairs that have not called before `lock`, and whose callers share the ServiceAccount `default` with a caller that has.
+const UNUSED_PAIRS: [&str; 7] = [
+    "frontend redis://redis-0.redis:6379",
+    "frontend http://stock",
+    "reports redis://redis-0.redis:6379",
+    "reports http://files",
+    "cart-blue grpc://pay:9000",
+    "legacy grpc://pay:9000",
+    "stock http://cart",
+];
+const ALL_SCRAPED: &str = "# expect: cart=1 legacy=1 stock=1";
 const CALL_WEBHOOK: &str = "call_webhook # expect: the webhook has checked it";
 const REPLICATE: &str = "replicate # expect: replicas: 1";
 
@@ -37,6 +51,7 @@ async fn start_application(steps: &CommandSteps) {
     steps.require(&format!("start_caller visitor {}", targets.join(" "))).await;
     steps.run(&format!("call_from stranger {}", INNER_PORTS.join(" "))).await;
     steps.run(CALL_WEBHOOK).await;
+    steps.eventually(&format!("scraped 15 {ALL_SCRAPED}")).await;
 }
 
 /// Restarts the stateless services under calls, also from a Pod without a sidecar that keeps its connections.
@@ -79,11 +94,29 @@ async fn outage_raises_alarm(steps: &CommandSteps) {
     steps.calls("visitor", "outage", AllowedCallFailures::CartOutage).await;
 }
 
+/// Audits the lock. Two workloads begin to call meanwhile, and the user wants only one of them.
+async fn audit(steps: &CommandSteps) {
+    steps.run("ursactl lock shop --audit # expect: still open").await;
+    steps.calls("visitor", "audit", AllowedCallFailures::TcpClose).await;
+    steps.run("call_as legacy http://stock; call_as stock http://cart").await;
+    for caller in ["legacy", "stock"] {
+        let listed = format!("ursactl traffic | sed -n '/^The audit of shop/,$p' # expect: {caller}.shop in east");
+        steps.eventually(&listed).await;
+    }
+    let finding = "would refuse the calls of legacy.shop in east to stock.shop:http in east, stock.shop in east to cart.shop:http in east";
+    steps.run(&format!("ursactl check || true # expect: {finding}")).await;
+    steps.run("ursactl deny stock.shop cart.shop").await;
+}
+
 async fn lock(steps: &CommandSteps) {
+    let begun = Instant::now();
+    audit(steps).await;
     let output = steps.run("ursactl lock shop").await;
     for (title, names) in [
         ("Allowed", ["reports", "redis"].as_slice()),
-        ("Open to the whole cluster", &["webhook", "frontend"]),
+        ("Reported by the audit", &["legacy"]),
+        ("Scrapes", &["cart", "files", "PodMonitor"]),
+        ("Open to the whole cluster", &["webhook", "frontend", "Route partners"]),
         ("Closed", &["search"]),
         ("Workloads that have called nothing", &["invoices", "search"]),
     ] {
@@ -97,8 +130,39 @@ async fn lock(steps: &CommandSteps) {
     steps.run(RARE_CALL).await;
     steps.run(REPLICATE).await;
     steps.run(CALL_WEBHOOK).await;
-    steps.run("ursactl allow invoices.shop pay.shop").await;
-    steps.run("run_invoices # expect: Complete").await;
+    steps.run(&format!("scraped {} {ALL_SCRAPED}", begun.elapsed().as_secs())).await;
+    steps.run("call_as legacy http://stock").await;
+    for pair in UNUSED_PAIRS {
+        steps.refused(&format!("call_as {pair} # expect: the call of")).await;
+    }
+    steps.run("run_invoices first-try || true # expect: Failed").await;
+    steps
+        .run("shop delete job first-try --cascade=foreground; ursactl allow invoices.shop pay.shop")
+        .await;
+    steps.run("run_invoices second-try # expect: Complete").await;
+    steps.refused("call_as legacy grpc://pay:9000 # expect: the call of").await;
+}
+
+/// A scraped port passes nothing but a GET for its path, until the user opens another.
+async fn scrapes_open_nothing_else(steps: &CommandSteps) {
+    let requests = "'GET /metrics' 'POST /metrics' 'POST /' 'GET /healthz' 'GET /metrics/../healthz' 'GET /METRICS'";
+    for port in ["cart 9102", "legacy 8080", "stock 8080"] {
+        steps
+            .run(&format!("stranger_requests {port} {requests} # expect: 200 403 403 403 403 403"))
+            .await;
+    }
+    steps.run("ursactl why outside cart.shop:9102/metrics").await;
+    steps.refused("ursactl why outside cart.shop:9102/healthz").await;
+    steps.run("ursactl allow outside cart.shop:9102 --path /healthz").await;
+    steps
+        .eventually("stranger_requests cart 9102 'GET /healthz' 'POST /' # expect: 200 403")
+        .await;
+}
+
+async fn permission_follows_the_target_port(steps: &CommandSteps) {
+    steps.run("move_stock").await;
+    steps.eventually(RARE_CALL).await;
+    steps.refused("call_as frontend http://stock # expect: status 403").await;
 }
 
 /// Releases `cart` in another color that did not exist at `lock`, with a switch back in between.
@@ -185,7 +249,9 @@ async fn ordinary_application_survives_the_four_command_quickstart() {
     steps.calls("visitor", "restart of the zone", AllowedCallFailures::Nothing).await;
 
     lock(steps).await;
+    scrapes_open_nothing_else(steps).await;
     tokio::join!(
+        permission_follows_the_target_port(steps),
         switch_blue_to_green(steps),
         check_fails_without_sidecars(steps),
         access_log_reaches_kubectl(steps)
