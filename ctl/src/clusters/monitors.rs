@@ -234,7 +234,7 @@ impl MonitoredScrapes {
             for (mut labels, section) in targets.unwrap_or_default() {
                 let selector = Vec::from_iter(labels.iter().map(|(key, value)| format!(" {key}={value}"))).concat();
                 let place = if section.contains(':') {
-                    section.clone()
+                    section.replace(':', &format!(".{namespace}:"))
                 } else {
                     format!("port {section} of the Pods{selector}")
                 };
@@ -300,7 +300,7 @@ mod tests {
     fn service_monitor_opens_one_path_of_one_port() {
         let team = json!({"matchLabels": {"team": "a"}});
         for (endpoint, expected) in [
-            (json!({"port": "web"}), &["web:80: GET /metrics"][..]),
+            (json!({"port": "web"}), &["web.shop:80: GET /metrics"][..]),
             (
                 json!({"targetPort": 9102, "path": "stats"}),
                 &["port 9102 of the Pods service.ursa.io/web=true: GET /stats"],

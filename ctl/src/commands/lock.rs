@@ -57,7 +57,7 @@ pub struct LockNamespaceArgs {
     /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     window: Duration,
-    /// How long to watch the calls of each zone
+    /// How long to watch the calls of each zone. An audit watches none
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     bake: Duration,
     /// Do not roll back for these gates, such as `refused` if you cut off a caller on purpose
@@ -105,7 +105,7 @@ impl LockNamespaceArgs {
         require(
             is_recording || !self.audit,
             format!(
-                "--audit needs a namespace that `ursactl add` has opened, and {} is none",
+                "{} is locked already, or was never added. An audit comes between `add` and the first `lock`",
                 self.namespace
             ),
         )?;
@@ -125,7 +125,7 @@ impl LockNamespaceArgs {
                     namespace: &one.namespace,
                 })
             });
-            let edges = own.flat_map(|audit| &audit.would_refuse).filter(|edge| !edge.from.is_outside());
+            let edges = own.flat_map(|audit| &audit.would_refuse);
             changes
                 .since_audit
                 .extend(edges.map(|edge| format!("{}: {} in {}", edge.to, edge.from, edge.from.zone)));
@@ -140,7 +140,12 @@ impl LockNamespaceArgs {
             let deletions: String = changes.delete.iter().map(deletion).collect();
             return print_data(&(changes.summary("# ") + &unlocked::documents(&changes.put)? + &deletions));
         }
-        print(&changes.summary(""))?;
+        let heading = if self.audit {
+            "Nothing closes yet. A lock would do this:\n"
+        } else {
+            ""
+        };
+        print(&(heading.to_owned() + &changes.summary("")))?;
         if self.audit {
             return self.begin_audit(&mut client, namespace, &changes.put);
         }
@@ -199,12 +204,14 @@ impl LockNamespaceArgs {
             });
         }
         let expected = youngest.map_or(seen.seconds, |youngest| window.min(youngest + waited));
+        // After a lock, nothing says when the namespace was added.
+        let bound = if youngest.is_some() { "" } else { "at most " };
         let loss = match seen.seconds * 2 < expected {
             true => format!(", of {} since `add`: a zone is new, or has lost earlier calls", in_words(expected)),
             false => String::new(),
         };
         warn(&format!(
-            "this rests on the calls of {}{loss}. Name rarer callers with `ursactl allow`",
+            "this rests on the calls of {bound}{}{loss}. Name rarer callers with `ursactl allow`",
             in_words(seen.seconds.min(expected))
         ));
         if !changes.has_calls {

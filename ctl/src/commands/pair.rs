@@ -128,7 +128,7 @@ pub(crate) fn policies(client: &mut BlockingClient, mesh: &str, names: &[&str], 
 pub(crate) fn shared_identity(found: &CallerServicePermissions, caller: &str) -> Option<String> {
     let others = listed(&found.same_identity);
     (!others.is_empty()).then(|| {
-        format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount")
+        format!("this applies to all workloads with the identity of {caller}, so also to {others}. Give a Pod its own ServiceAccount, or its own label ursa.io/application")
     })
 }
 

@@ -65,7 +65,7 @@ impl WhyArgs {
     /// there is no such service.
     fn port_in_zone(&self, client: &mut BlockingClient, mesh: &str) -> Result<Option<String>> {
         let [zone, name, port] = split_name(&self.service);
-        if zone.is_empty() || name.is_empty() || name.contains('/') {
+        if zone.is_empty() || zone.contains(':') || name.is_empty() || name.contains('/') {
             return Ok(None);
         }
         let (target, _) = Kinds::read(client)?.one(&["MeshService".to_owned(), format!("{zone}/{name}")], mesh)?;

@@ -47,7 +47,7 @@ pub(super) struct Changes {
     pub has_calls: bool,
     /// Whether a port stays open only until a later lock can tell its scrapes from other calls.
     pub has_new_scrapes: bool,
-    /// The callers that get a permission although an audit has reported them.
+    /// The callers that an audit has reported.
     pub since_audit: BTreeSet<String>,
     allowed: BTreeSet<String>,
     also_allowed: BTreeSet<String>,
@@ -169,15 +169,11 @@ impl Changes {
             if new.is_empty() && narrowed.is_empty() && old.pointer("/spec/targetRef") == policy.pointer("/spec/targetRef") {
                 continue;
             }
-            let port = item
-                .notes
-                .first()
-                .and_then(|note| note.split_once(": "))
-                .map_or("", |(port, _)| port);
+            let name = display_name(old);
             self.cut_off.extend(
                 narrowed
                     .iter()
-                    .map(|entry| format!("{port}: the other workloads with the ID {}", entry.identity())),
+                    .map(|entry| format!("the other workloads that {name} lets in as {}", entry.identity())),
             );
             // An earlier lock may have seen callers that the statistics no longer have.
             let mut rules = spec::<MeshTrafficPermission>(old).map(|spec| spec.rules).unwrap_or_default();
@@ -254,7 +250,11 @@ impl Changes {
                 Some(tls) if keep(tls, note.clone(), entry.is_of_api_server) => {}
                 // At a port that is closed already, an Ingress works if its controller has a sidecar and a permission.
                 Some(tls) if port.is_open || (port.is_allowed && !entry.is_of_api_server && !facts.was_open(tls)) => {}
-                Some(_) => drop(self.cut_off.insert(note)),
+                Some(_) if facts.is_strict => drop(self.cut_off.insert(note)),
+                Some(_) => drop(
+                    self.cut_off
+                        .insert(format!("{note}, but the port is closed already. `ursactl allow outside` opens it")),
+                ),
                 None => {
                     let name = format!("{service}.{}:{}", facts.scope.namespace, port.number);
                     let advice = format!("it has no Pod now. When it has one, run `ursactl allow outside {name}`");
@@ -295,7 +295,10 @@ impl Changes {
             .filter(|one| unlocked::is_foreign(one) && facts.scope.may_get(one))
         {
             let name = display_name(policy);
-            let callers = allowed_by(policy).into_iter().map(|entry| {
+            // The callers that an earlier lock has allowed are listed already, if they still call.
+            let seen = facts.seen.items.iter().find(|item| reference(&item.resource) == reference(policy));
+            let seen = seen.map(|item| allowed_by(&item.resource)).unwrap_or_default();
+            let callers = allowed_by(policy).into_iter().filter(|entry| !seen.contains(entry)).map(|entry| {
                 let workload = entry.workload.map(|name| format!(" ({name})")).unwrap_or_default();
                 entry.spiffe_id.map(|id| id.value + &workload)
             });
@@ -366,7 +369,7 @@ impl Changes {
         ];
         let limits = Vec::from_iter(limits.into_iter().filter_map(|(applies, limit)| applies.then_some(limit))).join(" and ");
         let advice = match self.is_partial {
-            true if self.has_new_scrapes => " Lock it again in two minutes, which closes the ports that get only scrapes.",
+            true if self.has_new_scrapes => " If one gets only scrapes, another lock closes it in two minutes.",
             true => " Give their callers sidecars, and lock it again with --strict.",
             false => "",
         };
@@ -378,12 +381,12 @@ impl Changes {
 
     /// Describes the effects. Each line begins with `margin`.
     pub(super) fn summary(&self, margin: &str) -> String {
-        let rest = "every other caller".to_owned();
+        let rest = "every other caller. Ursa does not see one without a sidecar at a port that its Pod does not declare".to_owned();
         let mut out = String::new();
         for (title, lines) in [
             ("Allowed", Vec::from_iter(&self.allowed)),
             (
-                "Of these, the audit has reported (`ursactl deny CALLER SERVICE` keeps one out)",
+                "Reported by the audit (`ursactl deny CALLER SERVICE` keeps an allowed one out)",
                 Vec::from_iter(&self.since_audit),
             ),
             (

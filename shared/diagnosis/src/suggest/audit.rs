@@ -111,6 +111,11 @@ impl LockAudit {
                     .map(|_| edge(&CallingWorkload::outside(&port.zone), port)),
             );
         }
+        for flow in flows.iter().filter(|flow| flow.edge.to.is_passthrough()) {
+            let ports = entrances.undeclared(flow).into_iter();
+            let own = ports.filter(|port| port.zone == self.zone && port.namespace == self.namespace);
+            self.would_refuse.extend(own.map(|port| edge(&flow.edge.from, &port)));
+        }
         let unnamed = flows
             .iter()
             .map(|flow| &flow.edge)
@@ -138,7 +143,9 @@ impl LockAudit {
             _ if !calls.is_empty() => CheckFinding::new(
                 CheckStatus::Warning,
                 format!("{audit} would refuse the calls of {calls}"),
-                format!("`ursactl traffic` lists all. `ursactl lock {namespace}` allows them too, unless you run `ursactl deny` first"),
+                format!(
+                    "`ursactl traffic` lists all. `ursactl lock {namespace}` allows those of declared ports, unless you run `ursactl deny` first"
+                ),
             ),
             Some(MissingZone { zone, reason, .. }) => CheckFinding::new(
                 CheckStatus::Unknown,

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::{Value, json};
+use ursa_model::service_labels::excludes_port;
 use ursa_model::{
     Kind, Labels, Resource,
     kind::{
@@ -21,7 +22,11 @@ use super::{ANY_NAMESPACE, FOR_OUTSIDE, UNLOCKED, called, callee, policy};
 use crate::{
     connected::ServiceProxyIndex,
     evidence,
-    why::{MeshDiagnosisState, callers::IdentityHolders, member_port, targets},
+    why::{
+        MeshDiagnosisState,
+        callers::{IdentityHolders, placed},
+        member_port, targets,
+    },
 };
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
@@ -102,7 +107,17 @@ impl<'a> Entrances<'a> {
         for flow in flows {
             let (from, to) = (&flow.edge.from, &flow.edge.to);
             let (reason, namespace) = match self.whole_headless(to).or_else(|| called(self.state, &flow.edge)) {
-                None if to.is_passthrough() => continue,
+                None if to.is_passthrough() => {
+                    for port in self.undeclared(flow) {
+                        let advice = "Declare it as a containerPort, because no permission can name it";
+                        let reason = format!(
+                            "{} calls {port} in plain text, which its Pods do not declare. {advice}",
+                            placed(from)
+                        );
+                        skipped.insert(reason, port.namespace);
+                    }
+                    continue;
+                }
                 None if *to == CalledServicePort::others() => (
                     format!("zone {} has too many edges: some calls are not known by name", from.zone),
                     ANY_NAMESPACE,
@@ -124,6 +139,27 @@ impl<'a> Entrances<'a> {
             point.attribute_plain_calls(&port.zone, flows);
         }
         skipped
+    }
+
+    /// Returns the ports that a sidecar has called at the addresses of Pods which do not declare them. Strict mutual TLS refuses such calls.
+    pub(super) fn undeclared(&self, flow: &EdgeTraffic) -> Vec<CalledServicePort> {
+        let (state, zone) = (self.state, &flow.edge.from.zone);
+        let of_host = |host: &PassthroughHostTraffic| {
+            let (workload, namespace) = host.pod()?.rsplit_once('.')?;
+            let is_meant = |pod: &Resource| {
+                pod.reported_workload() == workload && pod.label(labels::K8S_NAMESPACE) == Some(namespace) && state.zone(pod) == zone
+            };
+            let (pod, port) = (state.proxies.iter().find(|pod| is_meant(&pod.resource))?, u32::from(host.port));
+            let is_known = excludes_port(&pod.resource, port) || pod.spec.networking.inbound.iter().any(|inbound| inbound.port == port);
+            (!is_known).then(|| CalledServicePort {
+                kind: Kind::MeshService.name().to_owned(),
+                zone: zone.clone(),
+                namespace: namespace.to_owned(),
+                name: workload.to_owned(),
+                port: port.to_string(),
+            })
+        };
+        flow.counts.hosts.iter().filter_map(of_host).collect()
     }
 
     /// Returns the port of the whole headless Service if `to` is a port of one of its Pods. The callers of one Pod may call later Pods too.

@@ -21,6 +21,8 @@ use crate::{
     },
 };
 
+const DECLARE: &str = "A port that no Service lists must be a containerPort of its Pods";
+
 /// Returns the policies for `ursactl allow` or `deny`. The caller `outside` means all without a sidecar, unless a workload has that name.
 pub fn for_pair(pair: &CallerServicePair, state: &MeshDiagnosisState<'_>) -> Result<CallerServicePermissions, String> {
     let mut workloads = state.proxies.iter().map(|proxy| proxy.resource.reported_workload());
@@ -61,7 +63,7 @@ fn open_ports(pair: &CallerServicePair, state: &MeshDiagnosisState<'_>) -> Resul
         zones.insert(name.zone);
     }
     if found.items.is_empty() {
-        return Err(pair.unserved());
+        return Err(format!("{}. {DECLARE}", pair.unserved()));
     }
     if pair.denies {
         let is_found = |name: &&str| found.items.iter().any(|policy| policy["name"] == *name);
@@ -120,11 +122,12 @@ fn ports(pair: &CallerServicePair, entrances: &Entrances<'_>) -> Result<Vec<(Cal
         }
     }
     let [zone, name, port] = split_name(&pair.service);
-    let mut declared = Vec::from_iter(unlisted::find(state, name, port).into_keys().filter(|_| found.is_empty()));
+    let mut declared = Vec::from_iter(unlisted::find(state, name, port, false).into_keys().filter(|_| found.is_empty()));
     declared.retain(|one| ["", one.zone.as_str()].contains(&zone));
     let namespaces = BTreeSet::from_iter(declared.iter().map(|one| format!("{}.{}", one.name, one.namespace)));
     match namespaces.len() {
-        0 => drop(named?),
+        0 if port.is_empty() => drop(named?),
+        0 => drop(named.map_err(|why| format!("{}. {DECLARE}", why.trim_end_matches(['.', '?'])))?),
         1 => found.extend(
             declared
                 .into_iter()

@@ -105,6 +105,10 @@ impl EnforcementPoint {
                 decision => decision.lets_some_in(),
             };
             if !ports.iter().all(is_allowed) {
+                let id = caller
+                    .workload
+                    .as_ref()
+                    .map_or_else(|| id.clone(), |names| format!("the application {}", names.application));
                 let reason = format!(
                     "{name} called {port} {calls} times, and the present permissions refuse {id}, or allow only some of its requests"
                 );

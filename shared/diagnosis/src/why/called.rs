@@ -344,7 +344,7 @@ fn ready(target: &Target<'_>, port: &MeshServicePort, proxies: &[&Arc<ParsedReso
             format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),
             advice,
         ),
-        (_, [], []) => CallFinding::ok(CallStep::Port, format!("Port {shown} is ready")),
+        (_, [], []) => CallFinding::ok(CallStep::Port, format!("The instances with port {shown} are ready")),
         (_, _, []) if first_fault.is_some() => CallFinding::warning(
             CallStep::Port,
             format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),

@@ -375,7 +375,13 @@ impl CallerServicePair {
             certified(proxy).is_some_and(|names| own.into_iter().any(|own| own.application == names.application))
         });
         found.same_identity = strangers.into_iter().map(workload).collect();
-        let releases = listed(BTreeSet::from_iter(releases.into_iter().map(workload)));
+        let mut releases = BTreeSet::from_iter(releases.into_iter().map(workload));
+        // Whoever denies one release may not mean to cut off the one that serves.
+        let names_release = |entry: &PermissionMatch| entry.workload.as_deref().is_some_and(|own| own != without_namespace(&name));
+        if self.denies && caller.entries.iter().all(names_release) {
+            found.same_identity.append(&mut releases);
+        }
+        let releases = listed(releases);
         found
             .warnings
             .extend((!releases.is_empty()).then(|| format!("this also applies to the other releases of {name}: {releases}")));

@@ -21,17 +21,19 @@ use super::{
     name::ParsedName,
     permission,
     request::Request,
+    without_sidecar::is_stand_in,
 };
 use crate::hazards::MeshCheckCache;
 
 type Proxy = Arc<ParsedResource<Dataplane>>;
 
 /// Returns the ports without a Service that `name` and `port` mean, each with its Pods and their inbounds. `name` is a service or a
-/// workload, as `NAME[.NAMESPACE]`. `port` is a number or a name.
+/// workload, as `NAME[.NAMESPACE]`. `port` is a number or a name. With `is_scrape`, a Service may lead to the port too.
 pub(crate) fn find<'a>(
     state: &'a MeshDiagnosisState<'_>,
     name: &str,
     port: &str,
+    is_scrape: bool,
 ) -> BTreeMap<CalledServicePort, Vec<(&'a Proxy, &'a DataplaneInbound)>> {
     let is_named = |own: &str, resource: &Resource| names(name, own, resource.label(K8S_NAMESPACE).unwrap_or_default());
     let services = state.picture.destinations.iter().filter_map(ServiceDestination::service);
@@ -39,7 +41,8 @@ pub(crate) fn find<'a>(
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for pod in state.proxies.iter().filter(|proxy| is_pod(&proxy.resource)) {
         let mut inbounds = pod.spec.networking.inbound.iter();
-        let Some(inbound) = inbounds.find(|one| one.is_ignored() && (one.section() == port || one.port.to_string() == port)) else {
+        let Some(inbound) = inbounds.find(|one| (is_scrape || one.is_ignored()) && (one.section() == port || one.port.to_string() == port))
+        else {
             continue;
         };
         let service = services
@@ -67,7 +70,8 @@ pub(crate) fn port_of(state: &MeshDiagnosisState<'_>, pod: &Proxy, owner: &str, 
 /// Explains a call to such a port. Returns `None` if `text` names none that the caller can reach. A caller without a zone reaches all.
 pub(super) fn explain(state: &MeshDiagnosisState<'_>, caller: &Proxy, text: &str) -> Option<Vec<CallFinding>> {
     let (written, zone) = (ParsedName::parse(text), state.zone(&caller.resource));
-    let mut all = find(state, &written.host, written.port.as_deref()?);
+    let is_scrape = is_stand_in(caller) && Request::parse(text).path.is_some();
+    let mut all = find(state, &written.host, written.port.as_deref()?, is_scrape);
     all.retain(|port, _| zone.is_empty() || port.zone == zone);
     let (survey, request) = (MeshCheckCache::new(state.catalog, state.mesh), Request::parse(text));
     let call = Call {
@@ -79,7 +83,7 @@ pub(super) fn explain(state: &MeshDiagnosisState<'_>, caller: &Proxy, text: &str
     };
     let mut steps = Vec::new();
     for (port, pods) in &all {
-        let message = format!("No Service lists {port}, so callers reach it only at the address of a Pod");
+        let message = format!("Callers reach {port} only at the address of a Pod");
         steps.push(CallFinding::ok(CallStep::Name, message));
         steps.extend(check(&call, port, pods, request.path.as_deref()));
     }

@@ -9,9 +9,9 @@ use ursa_traffic::{TrafficEdge, edge::OUTSIDE};
 
 use super::{
     CallDiagnosisInput, CallExplanation, CallFinding, CallProxyPair, CallStep, branches, called, calls, follow::Call,
-    mesh::MeshDiagnosisState, name, request::Request, unlisted,
+    mesh::MeshDiagnosisState, name, pair::qualified, request::Request, unlisted,
 };
-use crate::{evidence, hazards::MeshCheckCache};
+use crate::{evidence, hazards::MeshCheckCache, listed};
 
 /// Returns a Dataplane that stands for the callers without a sidecar in a zone.
 fn stand_in(mesh: &str, zone: &str) -> Option<Arc<ParsedResource<Dataplane>>> {
@@ -42,6 +42,18 @@ pub(super) fn explain(state: &MeshDiagnosisState<'_>, asked: &CallDiagnosisInput
         CallStep::Caller,
         "outside stands for the callers without a sidecar; their network was not checked",
     )];
+    let host = name::ParsedName::parse(asked.service).host;
+    let namesakes = state.picture.destinations.named(&host).iter().filter_map(|one| one.service());
+    let namesakes = BTreeSet::from_iter(namesakes.map(|service| qualified(&host, &service.resource)));
+    if namesakes.len() > 1 && !namesakes.contains(&host) {
+        let message = format!("{host} is in several namespaces");
+        steps.push(CallFinding::unknown(
+            CallStep::Name,
+            message,
+            format!("Write one of {}", listed(namesakes)),
+        ));
+        return CallExplanation { steps, ends: None };
+    }
     let (mut ways, mut first, mut failure, mut checked) = (Vec::new(), None, None, BTreeSet::new());
     // Some names resolve only in the service's zone, and some only in the others.
     for caller in zones.into_iter().filter_map(|zone| stand_in(asked.mesh, zone)) {

@@ -118,10 +118,11 @@ mod tests {
                 workload: "web".into(),
                 ..DataplaneClaims::default()
             };
-            unbound_labels(&identity, &labels, bound_labels(&claims, &labels, true).as_deref()).join(" ")
+            let unbound = || unbound_labels(&identity, &labels, bound_labels(&claims, &labels, true).as_deref()).join(" ");
+            check_author(&claims, &labels, true).map_or_else(|refusal| refusal.to_string(), |()| unbound())
         };
         assert_eq!(unbound("web-1.shop", ""), "");
-        assert_eq!(unbound("web-1.shop", BY_PROXY), "app=a");
+        assert_eq!(unbound("web-1.shop", BY_PROXY), ProxyAuthError::OwnDataplane.to_string());
         assert_eq!(unbound("", ""), "app=a k8s.kuma.io/namespace=shop");
     }
 }

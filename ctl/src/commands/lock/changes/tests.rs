@@ -144,7 +144,12 @@ fn lock_allows_observed_callers_and_relock_opens_nothing() {
     (case.items, case.outside) = (vec![caller(SHOP, "a")], vec![port(SHOP, "store"), port(SHOP, "orders")]);
     let again = case.lock();
     assert!(again.put.is_empty() && again.delete.is_empty(), "{again:?}");
-    assert!(again.cut_off.contains("hook:web: the webhook leads here"), "{again:?}");
+    assert!(
+        again
+            .summary("")
+            .contains("hook:web: the webhook leads here, but the port is closed already"),
+        "{again:?}"
+    );
 
     let mut case = Case::after(&first.put);
     (case.items, case.is_strict) = (vec![caller(SHOP, "ingress")], true);
@@ -274,7 +279,7 @@ fn second_lock_narrows_a_shared_account_to_its_callers_and_allows_nobody_new() {
     assert_eq!(narrowed.put, [of_default(&["web"]).resource]);
     assert_eq!(
         lines(&narrowed.cut_off),
-        ["store:web: the other workloads with the ID spiffe://m/ns/shop/sa/default"]
+        ["the other workloads that seen lets in as spiffe://m/ns/shop/sa/default"]
     );
     assert!(!relock(&["web"], &["web", "cart"]).changes_proxies());
 }

@@ -1,7 +1,7 @@
 //! Tests the permissions of workloads that share the ServiceAccount `default`.
 
 use ursa_model::{application, service_labels};
-use ursa_traffic::{CalledServicePort, CallingWorkload, ledger::EdgeTraffic};
+use ursa_traffic::{CalledServicePort, CallingWorkload, ledger::EdgeTraffic, outside::PassthroughHostTraffic};
 
 use super::pair::{apply, run};
 use super::*;
@@ -154,6 +154,48 @@ fn allow_and_deny_name_one_workload_or_the_whole_account() {
         let found = run(&mut mesh, command).unwrap();
         assert_eq!(found.same_identity, [].into(), "{command}");
         assert_eq!(["web", "cart-blue"].map(|name| mesh.passes(name)), passes, "{command}");
+    }
+}
+
+#[test]
+fn denial_of_one_release_names_the_others_that_it_cuts_off() {
+    let mut mesh = Mesh::shop("0.8.0");
+    mesh.pod("cart-green", 8080);
+    let found = run(&mut mesh, "deny cart-green.shop redis.shop").unwrap();
+    assert_eq!(found.same_identity, ["cart-blue.shop".to_owned()].into());
+}
+
+#[test]
+fn call_to_an_undeclared_port_is_reported_by_the_plan_and_the_audit() {
+    let mut mesh = Mesh::shop("0.8.0");
+    mesh.open_shop("allowWithShadowDeny", &[("ursa.io/audit", "true")]);
+    let mut flows = calls(&["web"]);
+    flows[0].edge.to = CalledServicePort::passthrough();
+    flows[0].counts.hosts.extend([6379, 9121].map(|port| PassthroughHostTraffic {
+        host: "redis.shop.pod.mesh.local".to_owned(),
+        port,
+        ..PassthroughHostTraffic::default()
+    }));
+    let catalog = mesh.catalog();
+    let state = MeshDiagnosisState::new(&catalog, "default", None, NOW);
+    let skipped = suggest::permissions(&state, &flows).skipped_in("shop");
+    assert!(
+        matches!(&skipped[..], [only] if only.starts_with("web.shop in west calls redis.shop:9121")),
+        "{skipped:?}"
+    );
+    let mut audit = LockAudit::all(&catalog, None).remove(0);
+    audit.judge(&state, &flows);
+    assert_eq!(Vec::from_iter(audit.would_refuse.iter().map(|edge| &edge.to.port)), ["9121"]);
+}
+
+#[test]
+fn why_finds_a_scraped_port_by_the_number_that_prometheus_uses() {
+    let mut mesh = Mesh::shop("0.8.0");
+    let conf = json!({"rules": [{"default": {"plainTextPaths": ["/metrics"]}}]});
+    mesh.store(Kind::MeshTLS, "scrapes", Labels::new(), conf);
+    for (target, works) in [("80/metrics", true), ("6379/metrics", true), ("6379/admin", false), ("80", false)] {
+        let answer = mesh.why("outside", &format!("redis.shop:{target}")).answer();
+        assert_eq!(answer.works, works, "{answer:#?}");
     }
 }
 
