@@ -86,3 +86,25 @@ fn of_mesh(state: &MeshDiagnosisState<'_>) -> Vec<CheckFinding> {
     }
     found
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::why::tests::{Mesh, NOW};
+
+    #[test]
+    fn permission_of_a_lock_is_reported_while_it_allows_a_whole_shared_account() {
+        let advice = |mesh: &Mesh| {
+            let findings = of_mesh(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW));
+            String::from_iter(findings.into_iter().map(|finding| finding.advice))
+        };
+        let mut mesh = Mesh::shop("0.7.0");
+        mesh.open_shop("allow", &[]);
+        mesh.allow_seen(&["web"]);
+        assert!(advice(&mesh).contains("its own ServiceAccount"), "{}", advice(&mesh));
+        mesh.run_release("0.8.0");
+        assert!(advice(&mesh).starts_with("Run `ursactl lock shop` again"), "{}", advice(&mesh));
+        mesh.allow_seen(&["web"]);
+        assert_eq!(advice(&mesh), "");
+    }
+}

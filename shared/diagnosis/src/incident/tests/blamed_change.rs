@@ -259,3 +259,23 @@ fn rollout_is_blamed_by_name_while_running_and_after_commit() {
         );
     }
 }
+
+#[test]
+fn changed_target_port_of_the_called_service_is_blamed_although_the_zone_suspects_no_change() {
+    for (name, is_blamed) in [("backend-east", true), ("backend-west", false)] {
+        let mut mesh = Mesh::new();
+        let key = ResourceKey::new(Type::MeshService, "default", name).unwrap();
+        let stored = mesh.catalog().get(&key).unwrap().clone();
+        let mut spec = stored.spec.value().into_owned();
+        spec["ports"][0]["targetPort"] = json!(8018);
+        mesh.store(Type::MeshService, name, stored.labels.clone(), spec);
+        let incident = incident(&mesh, revision(&mesh), DENIED);
+        let is_named = incident.reason.contains("port 8080 leads to 8018, and no longer to 8080");
+        assert_eq!(
+            (incident.blame == IncidentCauseKind::Change, is_named),
+            (is_blamed, is_blamed),
+            "{}",
+            incident.reason
+        );
+    }
+}

@@ -17,14 +17,19 @@ const SHOP: [(&str, &str); 3] = [
 
 impl Mesh {
     /// Returns a mesh with the namespace `shop` in zone west, in which the Service `redis` leads to port 6379.
-    fn shop(release: &str) -> Self {
+    pub(crate) fn shop(release: &str) -> Self {
         let mut mesh = Self::new();
-        let subscriptions = json!([{"connectTime": EARLIER, "version": {"kumaCp": {"version": format!("0.0.0-preview.ursa.{release}")}}}]);
-        let online = json!({"subscriptions": subscriptions, "ursaClosedGuards": true, "ursaZoneDrains": true, "ursaProgress": {}});
-        mesh.observe(Kind::ZoneInsight, "west", Labels::new(), online);
+        mesh.run_release(release);
         ["web", "cart-blue"].into_iter().for_each(|workload| mesh.pod(workload, 8080));
         mesh.release_redis(6379);
         mesh
+    }
+
+    /// Lets zone west report this release of Ursa.
+    pub(crate) fn run_release(&self, release: &str) {
+        let subscriptions = json!([{"connectTime": EARLIER, "version": {"kumaCp": {"version": format!("0.0.0-preview.ursa.{release}")}}}]);
+        let online = json!({"subscriptions": subscriptions, "ursaClosedGuards": true, "ursaZoneDrains": true, "ursaProgress": {}});
+        self.observe(Kind::ZoneInsight, "west", Labels::new(), online);
     }
 
     fn pod(&self, workload: &str, port: u32) {
@@ -61,7 +66,7 @@ impl Mesh {
     }
 
     /// Opens the namespace as `ursactl add` does, or as `lock --audit` does.
-    fn open_shop(&mut self, list: &str, labels: &[(&str, &str)]) {
+    pub(crate) fn open_shop(&mut self, list: &str, labels: &[(&str, &str)]) {
         let target = json!({"kind": "Dataplane", "labels": {"kuma.io/zone": "west", "k8s.kuma.io/namespace": "shop"}});
         let own = [("ursa.io/unlocked", "recording")].iter().chain(labels);
         let own = Labels::from_iter(own.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -80,7 +85,7 @@ impl Mesh {
     }
 
     /// Writes the permissions for the calls of these workloads to `redis`.
-    fn allow_seen(&mut self, workloads: &[&str]) -> PolicySuggestions {
+    pub(crate) fn allow_seen(&mut self, workloads: &[&str]) -> PolicySuggestions {
         let found = suggest::permissions(&MeshDiagnosisState::new(&self.catalog(), "default", None, NOW), &calls(workloads));
         found.items.iter().for_each(|item| apply(self, &item.resource));
         found
