@@ -194,6 +194,31 @@ fn call_to_an_undeclared_port_is_reported_by_the_plan_and_the_audit() {
 }
 
 #[test]
+fn plain_call_of_a_sidecar_keeps_no_port_open_but_one_more_call_does() {
+    let mut mesh = Mesh::shop("0.8.0");
+    mesh.open_shop("allow", &[]);
+    for (plain_calls, stays_open) in [(1, false), (2, true)] {
+        let [mut own, mut outside] = calls(&["web", "web"]).try_into().unwrap();
+        own.edge.to = CalledServicePort::passthrough();
+        own.counts.hosts.push(PassthroughHostTraffic {
+            host: "redis.shop.pod.mesh.local".to_owned(),
+            port: 6379,
+            connections: 1,
+            ..PassthroughHostTraffic::default()
+        });
+        (outside.edge.from, outside.counts.connections) = (CallingWorkload::outside("west"), plain_calls);
+        outside.identities.clear();
+        let found = suggest::permissions(&MeshDiagnosisState::new(&mesh.catalog(), "default", None, NOW), &[own, outside]);
+        let open = found.outside.iter().flatten().count();
+        assert_eq!(
+            (open, found.items.len()),
+            (usize::from(stays_open), usize::from(!stays_open)),
+            "{plain_calls}"
+        );
+    }
+}
+
+#[test]
 fn why_finds_a_scraped_port_by_the_number_that_prometheus_uses() {
     let mut mesh = Mesh::shop("0.8.0");
     let conf = json!({"rules": [{"default": {"plainTextPaths": ["/metrics"]}}]});
