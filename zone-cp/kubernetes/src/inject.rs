@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use serde::Deserialize;
 use serde_json::json;
 
-pub(super) use self::{annotations::ignored, containers::default_seccomp};
+pub(super) use self::{again::recognise_copy, annotations::ignored, containers::default_seccomp};
 use self::{
     changes::{ANNOTATIONS, Changes, INIT_CONTAINERS, LABELS, VOLUMES, all_containers, applications},
     containers::{CA_VARIABLE, CONTROL_PLANE, IMAGE_VARIABLE, INSTALL, TRANSPARENT},

@@ -18,12 +18,26 @@ use super::{
     flag, marked, probe_port, probes,
 };
 
+fn is_ours(container: &&Container) -> bool {
+    container.name == SIDECAR && flag(container, TOKEN_FLAG).is_some()
+}
+
+/// Gives a watched copy the marks of a Pod in the mesh, if it lacks them. The API server skips the webhook for copies when that is slow,
+/// and the copy's sidecar would then wait for its Dataplane for ever.
+pub(crate) fn recognise_copy(pod: &mut Pod) {
+    let proxy = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten()).find(is_ours);
+    let mesh = proxy.and_then(|proxy| flag(proxy, MESH_FLAG)).map(str::to_owned);
+    if let Some(mesh) = mesh.filter(|_| annotation(pod, INJECTED).is_none() && !super::opts_out(pod)) {
+        pod.labels_mut().entry(MESH.into()).or_insert(mesh);
+        pod.annotations_mut().insert(INJECTED.into(), "true".into());
+    }
+}
+
 /// Returns the changes for a Pod that has a container with the sidecar's name.
 pub(super) fn changes(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> Result<Changes, Error> {
     let mut changes = Changes::default();
     let mut annotations = pod.annotations().clone();
     let mut port = probe_port(pod, spec)?;
-    let is_ours = |container: &&Container| container.name == SIDECAR && flag(container, TOKEN_FLAG).is_some();
     if let Some(proxy) = spec.init_containers.iter().flatten().find(is_ours) {
         if let Some(mesh) = flag(proxy, MESH_FLAG).filter(|_| !pod.labels().contains_key(MESH)) {
             let mut labels = pod.labels().clone();

@@ -14,7 +14,7 @@ use kube::{
 use ursa_model::{Labels, service_labels};
 
 use crate::{
-    inject::{INJECTED, MESH},
+    inject::{self, INJECTED, MESH},
     watch::Update,
 };
 
@@ -54,6 +54,7 @@ pub(super) enum WatchEvent {
 /// fields that make it an endpoint of a Service, because a cluster may have many such Pods.
 pub(super) fn trim(pod: &mut Pod) {
     pod.metadata.managed_fields = None;
+    inject::recognise_copy(pod);
     pod.labels_mut().retain(|key, _| !service_labels::is_of_endpoint(key));
     if pod.labels().contains_key(MESH) {
         return;

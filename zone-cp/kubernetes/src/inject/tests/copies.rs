@@ -20,6 +20,22 @@ fn pod_copy_gets_its_mesh_labels_and_annotations_back() {
 }
 
 #[test]
+fn copy_that_the_webhook_has_missed_is_in_the_mesh() {
+    let pod = json!({"spec": {"containers": [{"name": "web"}]}});
+    let original = patch(&pod, "payments", &sidecar(), &Patches::default()).unwrap().unwrap();
+    for (spec, labels, wanted) in [
+        (&original["spec"], json!({}), Some("payments")),
+        (&original["spec"], json!({INJECTION: "disabled"}), None),
+        (&pod["spec"], json!({}), None),
+    ] {
+        let copy = json!({"metadata": {"labels": labels}, "spec": spec, "status": {"podIP": "10.0.0.1"}});
+        let mut copy: Pod = serde_json::from_value(copy).unwrap();
+        recognise_copy(&mut copy);
+        assert_eq!(crate::pod_state::is_in_mesh(&copy).then(|| mesh_of(&copy)), wanted);
+    }
+}
+
+#[test]
 fn restored_pod_of_an_earlier_release_keeps_its_probe_port() {
     let admit = |pod: &Value| patch(pod, "default", &sidecar(), &Patches::default()).unwrap();
     let web = json!({"name": "web", "readinessProbe": {"tcpSocket": {"port": 80}}});
