@@ -110,6 +110,10 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "N", env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", help_heading = "Envoy")]
     pub concurrency: Option<u32>,
 
+    /// Load Ursa's module into Envoy, without which some calls lose data [default: true]
+    #[arg(long, value_name = "BOOL", env = "ENVOY_MODULE", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Envoy")]
+    pub envoy_module: Option<bool>,
+
     /// Folder for the bootstrap, sockets and Envoy's log; keep its path short [default: one in ~/.local/state/ursa, else a temporary one]
     #[arg(long, alias = "config-dir", value_name = "DIR", env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_parser = path(), help_heading = "Envoy")]
     pub work_dir: Option<PathBuf>,
@@ -240,6 +244,7 @@ impl ProxyArgs {
                 "log_level": given(&self.envoy_log_level),
                 "component_log_level": given(&self.envoy_component_log_level),
                 "concurrency": self.concurrency,
+                "module": self.envoy_module,
             },
             "work_dir": given_path(&self.work_dir),
             "state_dir": given_path(&self.state_dir),

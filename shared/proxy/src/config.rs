@@ -127,6 +127,8 @@ pub struct EnvoyConfig {
     /// Size at which Envoy's log is rotated to `envoy.log.1`. Only one old file is kept. Default 32 MiB. In a container, the log
     /// goes to standard output instead.
     pub log_max_bytes: u64,
+    /// Whether Envoy loads Ursa's dynamic module. Default true.
+    pub module: bool,
 }
 
 impl Default for EnvoyConfig {
@@ -137,6 +139,7 @@ impl Default for EnvoyConfig {
             component_log_level: None,
             concurrency: None,
             log_max_bytes: 32 * 1024 * 1024,
+            module: true,
         }
     }
 }

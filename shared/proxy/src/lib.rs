@@ -6,6 +6,7 @@
 //! ```text
 //! program::run ── tasks ──> Supervisor ── control_plane::Client ──> POST https://<cp>/bootstrap
 //!      │                        │─────── envoy::Process  (a thread of its own forks, waits, reaps)
+//!      │                        │─────── envoy::module   (the dynamic module that Envoy loads)
 //!      │                        │─────── ads_relay       (stores what Envoy accepts, and replays it without a control plane)
 //!      │                        │─────── Admin           (unix socket: ready, healthcheck/fail, stats)
 //!      │                        │─────── hot_restart     (a new process takes over, with a new Envoy)

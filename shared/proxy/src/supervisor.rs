@@ -241,10 +241,18 @@ impl EnvoySupervisor {
                  take it from the file: {remedy} {envoy}"
             );
         }
-        let request = self.request(version);
+        let module = self.load_module(&version).await;
+        let mut request = self.request(version);
+        let (key, value) = envoy::module::METADATA;
+        request
+            .dynamic_metadata
+            .extend(module.as_ref().map(|_| (key.to_owned(), value.to_owned())));
         let (mesh, proxy) = (&self.spec.mesh, &self.spec.name);
         info!(mesh, proxy, control_planes = ?self.config.control_plane.addresses, "asking for the bootstrap");
-        let (bootstrap, stored) = Box::pin(self.bootstrap(&request, cancel)).await?;
+        let (bootstrap, mut stored) = Box::pin(self.bootstrap(&request, cancel)).await?;
+        if let (Some(stored), None) = (&mut stored, &module) {
+            crate::stored::without_module::remove(&mut stored.resources);
+        }
         if let AdminAddress::Unix(path) = &bootstrap.admin
             && path.as_os_str().len() > MAX_SOCKET_PATH
         {
@@ -272,7 +280,7 @@ impl EnvoySupervisor {
         ursa_runtime::fs::write_atomic(&path, text.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
         let launch = self.launch(path, self.open_log()?, cpuset_threads, bootstrap.is_sidecar);
-        Ok((EnvoyCommandLine { epoch, ..launch }, bootstrap))
+        Ok((EnvoyCommandLine { epoch, module, ..launch }, bootstrap))
     }
 
     fn open_log(&self) -> Result<EnvoyLogTarget, Error> {
@@ -320,6 +328,8 @@ impl EnvoySupervisor {
             guarded: self.guarded,
             epoch: None,
             call_log: self.spec.call_log.clone(),
+            module: None,
+            environment: self.spec.envoy_environment.clone(),
         }
     }
 

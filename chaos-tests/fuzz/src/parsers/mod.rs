@@ -11,6 +11,7 @@ use ursa_fuzz::{FuzzCheck, FuzzCheckResult, FuzzTarget, ParseOutcome, trial};
 use crate::Command;
 
 mod documents;
+mod framing;
 mod messages;
 mod policies;
 mod secrets;
@@ -22,7 +23,7 @@ mod values;
 type Make = fn() -> anyhow::Result<FuzzTarget>;
 
 /// All fuzz targets, by name.
-const ALL: [(&str, Make); 14] = [
+const ALL: [(&str, Make); 15] = [
     ("documents", || Ok(documents::documents())),
     ("resources", || Ok(documents::resources())),
     ("patterns", || Ok(policies::patterns())),
@@ -37,6 +38,7 @@ const ALL: [(&str, Make); 14] = [
     ("entries", storage::entries),
     ("snapshots", storage::snapshots),
     ("messages", || Ok(messages::messages())),
+    ("framing", || Ok(framing::framing())),
 ];
 
 pub fn names() -> PossibleValuesParser {

@@ -208,6 +208,8 @@ mod tests {
             guarded: false,
             epoch: None,
             call_log: None,
+            module: None,
+            environment: Vec::new(),
         };
         let process = Command::new(program).args(launch.arguments()).spawn().unwrap();
         // The process exists a moment before its arguments are visible.

@@ -7,6 +7,7 @@ pub(crate) mod leftover;
 mod log;
 pub(crate) mod log_limits;
 mod log_relay;
+pub mod module;
 mod process;
 pub(crate) mod refusal;
 mod version;

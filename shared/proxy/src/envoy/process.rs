@@ -23,6 +23,7 @@ use ursa_runtime::{TaskExitPolicy, TaskGroup};
 
 use super::guard::GUARD_COMMAND;
 use super::log::EnvoyLogTarget;
+use super::module::EnvoyModule;
 
 /// Path of the running program. It works even if the program's file has been replaced.
 const SELF: &str = "/proc/self/exe";
@@ -54,6 +55,10 @@ pub struct EnvoyCommandLine {
     pub epoch: Option<HotRestartEpoch>,
     /// The pipe of the [`crate::call_log`], which becomes Envoy's standard input.
     pub call_log: Option<Arc<File>>,
+    /// The dynamic module, which Envoy inherits.
+    pub module: Option<Arc<EnvoyModule>>,
+    /// Further variables of Envoy's environment.
+    pub environment: Vec<(&'static str, OsString)>,
 }
 
 /// An Envoy's place in a series of hot restarts.
@@ -135,6 +140,8 @@ impl EnvoyCommandLine {
         let call_log = self.call_log.as_deref().map(File::try_clone).transpose()?;
         command
             .args(self.arguments())
+            .envs(self.module.iter().flat_map(|module| module.environment(self.drain_time)))
+            .envs(self.environment.iter().cloned())
             .stdin(call_log.map_or_else(Stdio::null, Stdio::from))
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -242,6 +249,8 @@ impl EnvoyProcess {
                 Ok(child) => child,
                 Err(error) => return drop(started.send(Err(error))),
             };
+            // Later children must not inherit the module.
+            drop(launch);
             let pid = Pid::from_raw(child.id().cast_signed());
             *of_thread.pid.lock() = Some(pid);
             if started.send(Ok(pid)).is_err() {
@@ -305,6 +314,8 @@ mod tests {
             guarded: false,
             epoch: None,
             call_log: None,
+            module: None,
+            environment: Vec::new(),
         }
     }
 

@@ -31,6 +31,7 @@ mod file;
 pub(crate) mod record;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod without_module;
 mod writer;
 
 pub(crate) use content::{ResourcesByType, StoredContent};

@@ -68,6 +68,10 @@ pub struct ProxySpec {
     pub is_ingress: bool,
     /// The pipe of the [`crate::call_log`], if this process reads it.
     pub call_log: Option<std::sync::Arc<std::fs::File>>,
+    /// Further entries for `dynamicMetadata`, which say what this process can do. A stored configuration does not depend on them.
+    pub abilities: Vec<(&'static str, &'static str)>,
+    /// Further variables of Envoy's environment.
+    pub envoy_environment: Vec<(&'static str, std::ffi::OsString)>,
 }
 
 impl ProxySpec {
@@ -92,6 +96,8 @@ impl ProxySpec {
             dns_port: None,
             is_ingress: false,
             call_log: None,
+            abilities: Vec::new(),
+            envoy_environment: Vec::new(),
         }
     }
 
@@ -148,6 +154,7 @@ impl ProxySpec {
         };
         let mut dynamic_metadata = self.dynamic_metadata.clone();
         dynamic_metadata.insert(INSTANCE.to_owned(), self.instance.clone());
+        dynamic_metadata.extend(self.abilities.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
         BootstrapRequest {
             mesh: self.mesh.clone(),
             name: self.name.clone(),

@@ -1,14 +1,28 @@
-//! Gets Envoy's bootstrap from a control plane, or else from the stored configuration, and starts the relay that keeps that up to date.
+//! Gets what Envoy starts with: its module, and its bootstrap from a control plane or else from the stored configuration. It also starts
+//! the relay that keeps that configuration up to date.
+use std::sync::Arc;
+
 use tracing::warn;
 use ursa_runtime::CancellationToken;
 
 use super::{EnvoySupervisor, Error};
 use crate::admin::EnvoyAdminClient;
 use crate::ads_relay::{AdsRelay, RelaySocket, bootstrap};
-use crate::control_plane::{self, BootstrapRequest, FetchedBootstrap};
+use crate::control_plane::{self, BootstrapRequest, EnvoyBuild, FetchedBootstrap};
+use crate::envoy::module::EnvoyModule;
 use crate::stored::StoredContent;
 
 impl EnvoySupervisor {
+    /// Returns the dynamic module, unless it is turned off or this Envoy cannot load it.
+    pub(super) async fn load_module(&self, envoy: &EnvoyBuild) -> Option<Arc<EnvoyModule>> {
+        if !self.config.envoy.module {
+            return None;
+        }
+        let explain = |error: &_| warn!(%error, envoy.version, "this Envoy cannot load Ursa's module, so the proxy runs without it");
+        let module = Box::pin(EnvoyModule::prepare(&self.envoy, &self.work_dir)).await;
+        module.inspect_err(explain).ok().map(Arc::new)
+    }
+
     /// Returns the bootstrap, and the stored configuration if Envoy must start from it.
     pub(super) async fn bootstrap(
         &self,

@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod envoy;
+mod module;
 mod names;
 #[path = "../../src/testing/mod.rs"]
 mod testing;
