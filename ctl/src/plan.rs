@@ -8,7 +8,7 @@ use ursa_questions::survey::{ClosedConnections, ProxyGroup, ZoneChangePlan, Zone
 
 use crate::terminal::{Colour, Paint, line, safe, warn};
 
-/// Warns of the connections that a denial will close. Call it before the write. It never fails, because a denial must not wait for a plan.
+/// Warns of the connections of other callers that a denial will close. Call it before the write. It never fails, because a denial must not wait for a plan.
 pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
     let answer = client.call(Method::POST, "/changesets?plan=true", Some(changeset));
     let reason = match answer
@@ -27,22 +27,21 @@ pub(crate) fn warn_of_closes(client: &mut BlockingClient, changeset: &Value) {
 /// Returns the warnings of [`warn_of_closes`]: the ports whose connections close, and the zones that cannot tell.
 fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
     let (mut places, mut warnings) = (String::new(), Vec::new());
+    let harms_others = |group: &ProxyGroup| group.closes.iter().any(|closed| !closed.spares_other_callers);
     for ZoneChangePlan { zone, groups, .. } in &plan.zones {
-        for group in groups.iter().filter(|group| group.close_count > 0) {
+        for group in groups.iter().filter(|group| harms_others(group)) {
             let port = |closed: &ClosedConnections| match closed.only.is_empty() {
                 true => closed.port.to_string(),
                 false => format!("{} (for {})", closed.port, listed(&closed.only)),
             };
-            let ports = Vec::from_iter(group.closes.iter().map(port));
+            let ports = Vec::from_iter(group.closes.iter().filter(|closed| !closed.spares_other_callers).map(port));
+            let count = group.close_count.saturating_sub(group.closes.len() - ports.len());
             let proxies = counted(&group.proxies, group.proxy_count);
-            places += &format!(
-                "\n  {}",
-                line(&format!("{zone}: {proxies} at {}", counted(&ports, group.close_count)))
-            );
+            places += &format!("\n  {}", line(&format!("{zone}: {proxies} at {}", counted(&ports, count))));
         }
     }
     for zone in plan.zones.iter().filter(|zone| zone.changed > 0) {
-        if zone.group_count > zone.groups.len() && zone.groups.iter().all(|group| group.close_count > 0) {
+        if zone.group_count > zone.groups.len() && zone.groups.iter().all(harms_others) {
             places += &format!("\n  {}: maybe more proxies", line(&zone.zone));
         }
     }
@@ -168,8 +167,12 @@ mod tests {
         let quiet = json!({"proxies": ["web-1"], "proxyCount": 1, "closes": []});
         assert_eq!(warnings(json!({"zones": [zone("east", &quiet)], "missing": []})), [""; 0]);
 
-        let closes = json!([{"port": 80}, {"port": 10002, "only": ["db"]}]);
-        let closing = json!({"proxies": ["cart-1"], "proxyCount": 2, "closes": closes, "closeCount": 2});
+        let spared = json!({"port": 81, "sparesOtherCallers": true});
+        let exact = json!({"proxies": ["web-1"], "proxyCount": 1, "closes": [spared], "closeCount": 1});
+        assert_eq!(warnings(json!({"zones": [zone("east", &exact)], "missing": []})), [""; 0]);
+
+        let closes = json!([{"port": 80}, spared, {"port": 10002, "only": ["db"]}]);
+        let closing = json!({"proxies": ["cart-1"], "proxyCount": 2, "closes": closes, "closeCount": 3});
         let zones = [zone("east", &closing), zone("north", &quiet)];
         let all = warnings(json!({"zones": zones, "missing": [{"zone": "west", "reason": "it is offline"}]}));
         let [closes, missing] = &all[..] else { panic!("{all:?}") };

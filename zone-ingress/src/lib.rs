@@ -59,6 +59,9 @@ pub enum Error {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ursa_runtime::config::Error),
+    /// The machine has no loopback address.
+    #[error("cannot listen at 127.0.0.1, where Envoy passes calls to this program")]
+    Loopback(#[source] std::io::Error),
     /// The proxy cannot be started.
     #[error(transparent)]
     Proxy(#[from] program::Error),
@@ -73,11 +76,13 @@ pub fn run(args: &IngressRunArgs) -> Result<ExitStatus, Error> {
     warn_of_unknown_kuma_variables(&Cli::command());
     // Each call through a tunnel has a socket in this process.
     ursa_runtime::descriptors::raise_open_file_limit();
-    let tunnels = tunnels::companion(config.relay.is_some().then(|| (config.address, config.port).into()));
+    let mut spec = spec(&config);
+    let entrance = tunnels::CallEntrance::open(&mut spec).map_err(Error::Loopback)?;
+    let tunnels = tunnels::companion(config.relay.is_some().then(|| (config.address, config.port).into()), entrance);
     Ok(program::start(
         &config,
         config.proxy.clone(),
-        spec(&config),
+        spec,
         args.proxy.host(),
         Some(tunnels),
     )?)

@@ -29,6 +29,7 @@ mod first_calls;
 mod identities;
 pub mod limits;
 mod mistaken_labels;
+mod modules;
 pub mod of_events;
 mod of_zones;
 pub mod plane;
@@ -187,6 +188,7 @@ pub fn of(evidence: &IncidentEvidence) -> HealthReport {
         ),
         ("handshakes", crate::proxy_faults::findings(evidence)),
         ("addresses", crate::proxy_faults::addresses(evidence)),
+        ("module", modules::findings(evidence)),
         ("collectors", crate::proxy_faults::collectors(evidence)),
         ("hot-restarts", crate::proxy_faults::hot_restarts(evidence)),
         ("stale-configs", crate::proxy_faults::stale_configs(evidence)),

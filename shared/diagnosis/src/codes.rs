@@ -75,6 +75,7 @@ codes! {
     StoredConfig "stored-config" Never("the outage is over"), "Proxies have started from their stored configuration, and connected in the last day";
     StaleConfigs "stale-configs" Failures, "A proxy can neither update nor remove its stored configuration";
     Versions "versions" Never(ADVICE), "Proxies are older than their control plane";
+    Module "module" Never(ADVICE), "The Envoys of proxies lack Ursa's module";
     Addresses "addresses" Never(BY_CALLS), "A machine lacks the address of its Dataplane";
     HotRestarts "hot-restarts" Warnings, "A sidecar measures no latency since a failed hot restart";
     Collectors "collectors" Never(ADVICE), "Proxies cannot send spans, logs or metrics";

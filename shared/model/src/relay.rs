@@ -13,6 +13,11 @@ pub const RELAY: &str = "ursa.io/relay";
 pub const TUNNELS: &str = "ursa.io/tunnels";
 /// Value of [`TUNNELS`] for an ingress that opens its tunnels to other zones through an HTTP proxy.
 pub const THROUGH_PROXY: &str = "proxy";
+/// The [ability](crate::kind::dataplane_insight::has_ability) of an ingress whose program takes calls from its Envoy over TCP.
+pub const CALLS_OVER_TCP: &str = "ursa.io/tunnel-calls-over-tcp";
+/// The variables of that Envoy's environment with the program's address, and with the secret that each connection must bring.
+pub const CALLS_ADDRESS_VARIABLE: &str = "URSA_CALLS_ADDRESS";
+pub const CALLS_SECRET_VARIABLE: &str = "URSA_CALLS_SECRET";
 /// Prefix of the MeshZoneAddress labels that hold the SPIFFE IDs of the zone's ingresses. Both ends of a tunnel publish these labels: the
 /// hidden zone and its relay zone.
 pub const INGRESS_IDS: &str = "ursa.io/ingress-ids-";

@@ -80,6 +80,9 @@ pub struct ClosedConnections {
     pub port: u64,
     /// The services or hosts whose connections close, if the listener has several. The list is empty if all connections close.
     pub only: Vec<String>,
+    /// Whether the callers that keep their permissions keep their connections too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub spares_other_callers: bool,
     /// The cause, as a phrase.
     pub reason: String,
 }

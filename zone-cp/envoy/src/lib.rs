@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use ursa_model::kind::{
     dataplane::{Dataplane, DataplaneInbound},
+    dataplane_insight::{MODULE, has_ability},
     mesh_gateway::MeshGateway,
 };
 use ursa_policy::{DestinationIndex, ParsedResource, PolicyMatchingContext, ProxyPolicies, ShadowPolicyMode};
@@ -36,6 +37,7 @@ mod function;
 mod gateway;
 mod guard;
 mod inbound;
+mod module;
 pub mod names;
 mod on_demand;
 mod outbound;
@@ -107,6 +109,9 @@ impl ProxyConfigGenerator for ProxyConfigEncoder {
 
     fn add_bootstrap_defaults(&self, bootstrap: &mut serde_json::Value, counts_early_resets: bool) {
         encode::defaults::runtime(&mut bootstrap["layered_runtime"]["layers"][0]["static_layer"], counts_early_resets);
+        if has_ability(&bootstrap["node"]["metadata"], MODULE) {
+            bootstrap["layered_runtime"]["layers"][0]["static_layer"][encode::module::RUNTIME_KEY] = true.into();
+        }
         if let Some(clusters) = bootstrap["static_resources"]["clusters"].as_array_mut() {
             clusters.push(encode::lingering::timer_cluster());
         }
@@ -204,6 +209,8 @@ fn plan_with(
         has_call_log: stream.is_some_and(|stream| stream.has_call_log),
         refuses_calls: stream.is_some_and(|stream| stream.refuses_calls),
         counts_outside: stream.is_some_and(|stream| stream.counts_outside),
+        has_module: stream.is_some_and(|stream| stream.has_module),
+        takes_calls_over_tcp: stream.is_some_and(|stream| stream.takes_calls_over_tcp),
         has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
         redirected,
@@ -224,6 +231,7 @@ fn plan_with(
         let has_route_filters = builder.updates_filters_in_place();
         encode::revocation::refuse(revoked, &mut builder.plan, has_route_filters);
     }
+    module::add(&mut builder);
     builder.plan.patches = policy::proxy_patch::of(&matched);
     let patched = policy::proxy_patch::listeners(&builder.plan);
     builder.plan.whole_listeners.extend(patched);
@@ -284,6 +292,10 @@ struct Builder<'a> {
     delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.
     lacks_route_filters: bool,
+    /// Whether the proxy's Envoy has loaded Ursa's dynamic module.
+    has_module: bool,
+    /// Whether the program of an ingress takes the calls for its tunnels over TCP.
+    takes_calls_over_tcp: bool,
     /// Whether the proxy's machine is known to have IPv6.
     has_ipv6: bool,
     /// Tracing settings, if the proxy's requests are traced.

@@ -5,6 +5,7 @@ use ursa_model::Kind;
 use ursa_pki::token::Revocations;
 use ursa_zone_envoy::ProxyConfigEncoder;
 use ursa_zone_xds::{
+    admission::Loss,
     guards::{GuardVersions, RestrictedFilterChains},
     snapshot::XdsType,
 };
@@ -25,7 +26,7 @@ fn narrowed(zone: &mut ZoneFixture, proxy: &str, change: impl FnOnce(&mut ZoneFi
     let before = GuardVersions::of(&zone.snapshot(proxy, &encoder));
     change(zone);
     let after = zone.snapshot(proxy, &encoder);
-    before.find_narrowed(&after, &mut chains);
+    before.find_narrowed(&after, Loss::Chain, &mut chains);
     Vec::from_iter(after.of(XdsType::Listener).values().flat_map(|listener| chains.indexes(listener)))
 }
 

@@ -196,6 +196,10 @@ pub struct NewProxyStream {
     pub delays_tcp_routes: bool,
     /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.
     pub lacks_route_filters: bool,
+    /// Whether the proxy's Envoy has loaded Ursa's dynamic module. This value is fixed when Envoy starts.
+    pub has_module: bool,
+    /// Whether the program of an ingress takes the calls for its tunnels over TCP. This value is fixed when Envoy starts.
+    pub takes_calls_over_tcp: bool,
     /// Whether the proxy's machine has IPv6, and its Envoy may use it.
     pub has_ipv6: bool,
 }

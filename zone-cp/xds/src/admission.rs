@@ -90,14 +90,32 @@ pub struct AdmittedCallers {
     pub denied: CallerSet,
     /// Callers whose connections may stay open as far as this guard is concerned, because the routes of the HTTP port refuse them.
     pub tolerated: CallerSet,
+    /// Set if the proxy's module ends the connections of single callers. The chain is then replaced only if it loses one of these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domains: Option<Box<AdmittedCallers>>,
+}
+
+/// What must end when a guard admits fewer callers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The connections of those callers, which the proxy's module ends.
+    SingleCallers,
+    /// All connections of the filter chain.
+    Chain,
 }
 
 impl AdmittedCallers {
     /// Returns the text that follows a hash and a space in the version of a guard. `guards` is the number of the proxy's guards, which
-    /// share a limit of length. Above it the text is empty, so that any change of the guard closes connections.
+    /// share a limit of length. Above it the text has only the `domains`, or is empty, so that any change of the guard closes connections.
     pub fn list(&self, guards: usize) -> String {
-        let list = serde_json::to_string(self).ok().filter(|list| list.len() * guards <= MAX_TEXT);
-        list.unwrap_or_default()
+        let text = |callers: &Self| serde_json::to_string(callers).ok().filter(|list| list.len() * guards <= MAX_TEXT);
+        let only_domains = || {
+            text(&Self {
+                domains: Some(self.domains.clone()?),
+                ..Self::default()
+            })
+        };
+        text(self).or_else(only_domains).unwrap_or_default()
     }
 
     fn loses_callers(&self, next: &Self) -> bool {
@@ -112,16 +130,21 @@ pub fn list_in(version: &str) -> Option<&str> {
     Some(version.split_once(' ')?.1.trim_end_matches(CLOSED))
 }
 
-/// Whether a caller may lose its right to an open connection when a guard goes from one version to another. If the lists differ and one
-/// cannot be read, the answer is yes.
-pub fn loses_callers(before: &str, after: &str) -> bool {
+/// Returns what must end when a guard goes from one version to another. If the lists differ and one cannot be read, that is the chain.
+pub fn loss(before: &str, after: &str) -> Option<Loss> {
     let lists = [before, after].map(|version| list_in(version).filter(|list| !list.is_empty()));
     if before == after || matches!(lists, [Some(before), Some(after)] if before == after) {
-        return false;
+        return None;
     }
     match lists.map(|list| serde_json::from_str::<AdmittedCallers>(list?).ok()) {
-        [Some(before), Some(after)] => before.loses_callers(&after),
-        _ => true,
+        [Some(before), Some(after)] => match (&before.domains, &after.domains) {
+            (Some(old), Some(new)) if old.loses_callers(new) => Some(Loss::Chain),
+            (Some(_), Some(_)) => before.loses_callers(&after).then_some(Loss::SingleCallers),
+            // The lists may be too long to say whom the module was to end.
+            (Some(_), None) if before.allowed == CallerSet::default() => Some(Loss::Chain),
+            _ => before.loses_callers(&after).then_some(Loss::Chain),
+        },
+        _ => Some(Loss::Chain),
     }
 }
 
@@ -161,6 +184,35 @@ mod tests {
             denied: callers(denied),
             ..AdmittedCallers::default()
         }
+    }
+
+    fn loses_callers(before: &str, after: &str) -> bool {
+        loss(before, after) == Some(Loss::Chain)
+    }
+
+    #[test]
+    fn module_spares_the_chain_unless_a_trust_domain_goes() {
+        let with_module = |allowed, domains, guards| {
+            let domains = Some(Box::new(admission(domains, "")));
+            AdmittedCallers {
+                domains,
+                ..admission(allowed, "")
+            }
+            .version("1", guards)
+        };
+        let before = with_module("a/x a/y b/x", "a/* b/*", 1);
+        for (after, wanted) in [
+            (with_module("a/* b/x", "a/* b/*", 1), None),
+            (with_module("a/x b/x", "a/* b/*", 1), Some(Loss::SingleCallers)),
+            (with_module("a/x a/y", "a/*", 1), Some(Loss::Chain)),
+            (admission("a/x b/x", "").version("2", 1), Some(Loss::Chain)),
+        ] {
+            assert_eq!(loss(&before, &after), wanted, "{after}");
+        }
+        let many = Vec::from_iter((0..50).map(|number| format!("a/{number}"))).join(" ");
+        let too_long = with_module(&many, "a/*", MAX_TEXT / 300);
+        assert!(too_long.len() < 300 && !loses_callers(&too_long, &with_module("a/1", "a/*", 1)));
+        assert!(loses_callers(&too_long, &admission("a/1", "").version("2", 1)));
     }
 
     #[test]

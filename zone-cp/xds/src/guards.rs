@@ -15,7 +15,7 @@ use envoy_types::pb::envoy::{
 use prost::{Message, Name as _};
 
 use crate::{
-    admission::loses_callers,
+    admission::{Loss, loss},
     names::{self, is_guard},
     snapshot::{ProxySnapshot, XdsName, XdsResource, XdsType},
 };
@@ -48,11 +48,11 @@ impl GuardVersions {
             .extend(guards.map(|(name, version)| ((kind, name.as_str().into()), version.as_str().into())));
     }
 
-    /// Adds the chains at which `next` admits fewer callers than these guards do.
-    pub fn find_narrowed(&self, next: &ProxySnapshot, narrowed: &mut RestrictedFilterChains) {
+    /// Adds the chains at which `next` admits fewer callers than these guards do, with this kind of loss.
+    pub fn find_narrowed(&self, next: &ProxySnapshot, wanted: Loss, narrowed: &mut RestrictedFilterChains) {
         for ((kind, name), before) in &self.0 {
             let now = next.of(*kind).get(name).filter(|now| is_guard(name, &now.version));
-            if !now.is_some_and(|now| loses_callers(before, &now.version)) {
+            if now.and_then(|now| loss(before, &now.version)) != Some(wanted) {
                 continue;
             }
             if *kind == XdsType::Filter {

@@ -26,8 +26,8 @@ pub(super) enum Purpose {
     Probe,
 }
 
-/// Reads the header and nothing after it.
-pub(super) async fn read(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Purpose> {
+/// Reads the header and nothing after it. The text of the purpose must begin with `secret`.
+pub(super) async fn read(socket: &mut (impl AsyncRead + Unpin), secret: &str) -> io::Result<Purpose> {
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the PROXY header has no known purpose");
     let mut start = [0; 14];
     socket.read_exact(&mut start).await?;
@@ -42,10 +42,10 @@ pub(super) async fn read(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Pu
         3 => 216,
         _ => 0,
     };
-    rest.get(addresses..).and_then(purpose).ok_or_else(invalid)
+    rest.get(addresses..).and_then(|fields| purpose(fields, secret)).ok_or_else(invalid)
 }
 
-fn purpose(mut fields: &[u8]) -> Option<Purpose> {
+fn purpose(mut fields: &[u8], secret: &str) -> Option<Purpose> {
     let text = loop {
         let ([kind, high, low], rest) = fields.split_first_chunk()?;
         let (value, rest) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;
@@ -54,7 +54,10 @@ fn purpose(mut fields: &[u8]) -> Option<Purpose> {
         }
         fields = rest;
     };
-    match text.split_once(':')? {
+    let (given, text) = text.split_at_checked(secret.len())?;
+    // Compare every byte, so that the time tells nothing about the secret.
+    let difference = given.bytes().zip(secret.bytes()).fold(0, |all, (one, other)| all | (one ^ other));
+    match text.split_once(':').filter(|_| difference == 0)? {
         ("tunnel", zone) => Some(Purpose::Tunnel(zone.to_owned())),
         ("call", sni) => Some(Purpose::Call(sni.to_owned())),
         ("forward", address) => Some(Purpose::Forward(address.to_owned())),

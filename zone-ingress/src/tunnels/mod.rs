@@ -5,8 +5,8 @@
 //! caller ─▶ relay's Envoy ─▶ [`relay`] ═▶ relay's Envoy ══ tunnel ══ hidden Envoy ═▶ [`hidden`] ─▶ hidden ingress ─▶ sidecar
 //! ```
 //! The hidden zone opens the tunnel's connection to the relay, and then acts as the HTTP/2 server on it. Each caller's connection becomes
-//! one HTTP/2 stream, which always ends at the hidden zone's own ingress. Envoy passes connections to this program through one Unix socket.
-//! Each connection starts with a [`header`] that states its purpose. `zone-cp/envoy/src/zone_ingress/tunnels.rs` builds Envoy's side, and
+//! one HTTP/2 stream, which always ends at the hidden zone's own ingress. Envoy passes calls to this program at its [`entrance`], and other
+//! connections through a Unix socket. Each connection starts with a [`header`] that states its purpose. `zone-cp/envoy/src/zone_ingress/tunnels.rs` builds Envoy's side, and
 //! `chaos-tests/tests/it/clouds/hidden.rs` tests both sides.
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
 use ursa_proxy::program::{CompanionContext, CompanionTasks, Error as StartError};
@@ -30,10 +30,12 @@ use ursa_runtime::{Backoff, CancellationToken, TaskExitPolicy, TaskGroup};
 
 mod backlog;
 mod control;
+mod entrance;
 mod header;
 mod hidden;
 mod metrics;
 mod relay;
+mod resets;
 mod send_buffer;
 mod settings;
 mod siblings;
@@ -42,9 +44,11 @@ mod stream;
 mod tests;
 
 use backlog::Backlog;
+pub(crate) use entrance::CallEntrance;
 use header::Purpose;
 use metrics::Metrics;
 use relay::Relay;
+use resets::Socket;
 use settings::Settings;
 
 /// Name of the socket at which Envoy passes connections to this program.
@@ -144,11 +148,11 @@ impl Context {
 
 /// Returns the tunnel service, which runs alongside Envoy. `hidden` is the listen address of this ingress if its zone is reachable only
 /// through a relay, and `None` otherwise.
-pub(crate) fn companion(hidden: Option<SocketAddr>) -> CompanionTasks {
-    Box::new(move |beside| Box::pin(async move { start(beside, hidden) }))
+pub(crate) fn companion(hidden: Option<SocketAddr>, entrance: CallEntrance) -> CompanionTasks {
+    Box::new(move |beside| Box::pin(async move { start(beside, hidden, entrance) }))
 }
 
-fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), StartError> {
+fn start(beside: CompanionContext, hidden: Option<SocketAddr>, entrance: CallEntrance) -> Result<(), StartError> {
     let CompanionContext {
         tasks, names, work_dir, ..
     } = beside;
@@ -191,7 +195,12 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
     if let Some(ingress) = hidden {
         hidden::start(&context, ingress, &work_dir);
     }
-    spawn(&tasks, "tunnel-socket", accept(listener, Arc::new(Relay::new(context))));
+    let (calls, secret) = entrance.into_parts().map_err(StartError::Runtime)?;
+    spawn(
+        &tasks,
+        "tunnel-socket",
+        accept(listener, calls, secret.into(), Arc::new(Relay::new(context))),
+    );
     Ok(())
 }
 
@@ -212,13 +221,21 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves the connections that Envoy passes to this program.
-async fn accept(listener: UnixListener, relay: Arc<Relay>) {
+/// Serves the connections that Envoy passes to this program. Those at `calls` must bring the secret.
+async fn accept(listener: UnixListener, calls: TcpListener, secret: Arc<str>, relay: Arc<Relay>) {
     let (context, places) = (&relay.context, Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
     loop {
-        let socket = match listener.accept().await {
-            Ok((socket, _)) => socket,
+        let accepted: io::Result<(Box<dyn Socket>, Arc<str>)> = tokio::select! {
+            biased;
+            accepted = listener.accept() => accepted.map(|(socket, _)| {
+                limit_queue(&socket);
+                (Box::new(socket) as _, Arc::default())
+            }),
+            accepted = calls.accept() => accepted.map(|(socket, _)| (Box::new(socket) as _, secret.clone())),
+        };
+        let (socket, secret) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(repeated) = context.log_limit.pass("accept") {
                     warn!(%error, repeated, "cannot accept a connection from Envoy");
@@ -234,20 +251,19 @@ async fn accept(listener: UnixListener, relay: Arc<Relay>) {
         };
         let relay = relay.clone();
         spawn(&context.tasks, "tunnel-connection", async move {
-            serve(socket, &relay).await;
+            serve(socket, &secret, &relay).await;
             drop(place);
         });
     }
 }
 
-async fn serve(mut socket: UnixStream, relay: &Relay) {
+async fn serve(mut socket: Box<dyn Socket>, secret: &str, relay: &Relay) {
     let context = &relay.context;
-    let purpose = match within(LOCAL_TIMEOUT, header::read(&mut socket)).await {
+    let purpose = match within(LOCAL_TIMEOUT, header::read(&mut socket, secret)).await {
         Ok(Ok(purpose)) => purpose,
         Ok(Err(error)) => return context.report("Envoy", &error.into()),
         Err(_) => return context.report("Envoy", &Error::Timeout),
     };
-    limit_queue(&socket);
     let (what, served) = match &purpose {
         Purpose::Tunnel(zone) => (zone.as_str(), Box::pin(relay.hold(zone, socket)).await),
         Purpose::Call(sni) => (sni.as_str(), Box::pin(relay.call(sni, socket)).await),
@@ -260,14 +276,13 @@ async fn serve(mut socket: UnixStream, relay: &Relay) {
 }
 
 /// Passes a call from this zone to the ingress of another, through the HTTP proxy.
-async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Result<(), Error> {
-    let mut remote = connect_out(context, address, 0).await.inspect_err(|error| {
+async fn forward(context: &Context, address: &str, socket: Box<dyn Socket>) -> Result<(), Error> {
+    let remote = connect_out(context, address, 0).await.inspect_err(|error| {
         if let Some(repeated) = context.log_limit.pass(address) {
             warn!(address, repeated, error = %ErrorChain(error), "cannot reach the ingress of another zone");
         }
     })?;
-    tokio::io::copy_bidirectional(&mut socket, &mut remote).await?;
-    Ok(())
+    Ok(resets::copy(socket, remote).await?)
 }
 
 /// Connects to the ingress of another zone, through the proxy in `HTTPS_PROXY` if there is one. If the name in `address` has
@@ -284,7 +299,7 @@ async fn connect_out(context: &Context, address: &str, turn: usize) -> Result<Tc
 }
 
 /// Answers a probe with one byte. The probe has passed through the relay, a tunnel and this zone's Envoy.
-async fn answer_probe(mut socket: UnixStream) -> Result<(), Error> {
+async fn answer_probe(mut socket: Box<dyn Socket>) -> Result<(), Error> {
     socket.write_all(b"+").await?;
     // Read and discard the remaining bytes before closing. Closing a socket with unread bytes resets the connection, and the probe response
     // could be lost.

@@ -13,7 +13,6 @@ use h2::client::SendRequest;
 use http::{Method, Request, Response, Uri};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
-use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tracing::info;
 use ursa_runtime::CancellationToken;
@@ -23,6 +22,7 @@ use ursa_runtime::lease::{Deadline, within};
 use super::backlog::TUNNEL_WINDOW;
 use super::control::{Control, LastHeard, MAX_SILENCE, Message};
 use super::metrics::Counted;
+use super::resets::{self, Socket};
 use super::siblings::{self, Offer};
 use super::stream::{MAX_STREAMS, splice};
 use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, Refusal};
@@ -98,7 +98,7 @@ impl Relay {
     }
 
     /// Runs the relay's end of a tunnel that `zone` has opened, until the tunnel fails or is replaced.
-    pub(super) async fn hold(&self, zone: &str, socket: UnixStream) -> Result<(), Error> {
+    pub(super) async fn hold(&self, zone: &str, socket: Box<dyn Socket>) -> Result<(), Error> {
         if self.context.stopping.is_cancelled() {
             return Err(Error::Refused(Refusal::Stopping));
         }
@@ -213,7 +213,7 @@ impl Relay {
     }
 
     /// Passes a connection with this SNI to a hidden zone that serves it.
-    pub(super) async fn call(&self, sni: &str, mut socket: UnixStream) -> Result<(), Error> {
+    pub(super) async fn call(&self, sni: &str, mut socket: Box<dyn Socket>) -> Result<(), Error> {
         if let Some(zone) = siblings::asked_zone(sni) {
             // A call that another ingress of this relay forwarded here is never forwarded again, so it cannot loop.
             let Ok(slot) = self.reserve(zone) else { return Ok(()) };
@@ -237,9 +237,9 @@ impl Relay {
             // respond.
             match (own.or_else(|_| self.reserve(zone)), sibling) {
                 (Ok(slot), None | Some((Offer::Closing, _))) => return self.carry(slot, socket).await,
-                (own, Some((_, mut sibling))) => {
+                (own, Some((_, sibling))) => {
                     drop(own);
-                    return Ok(tokio::io::copy_bidirectional(&mut socket, &mut sibling).await.map(drop)?);
+                    return Ok(resets::copy(socket, sibling).await?);
                 }
                 (Err(why), None) => refusal = why,
             }
@@ -248,7 +248,7 @@ impl Relay {
     }
 
     /// Copies a call's bytes through a tunnel.
-    async fn carry(&self, slot: Slot, socket: UnixStream) -> Result<(), Error> {
+    async fn carry(&self, slot: Slot, socket: Box<dyn Socket>) -> Result<(), Error> {
         let tunnel = &slot.0;
         let (response, sender) = tunnel.requests.clone().send_request(request(Method::CONNECT, "ingress:0"), false)?;
         if u32::from(sender.stream_id()) / 2 >= MAX_CALLS {

@@ -10,11 +10,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream};
 use ursa_model::relay::sni_via;
 use ursa_runtime::lease::within;
 use ursa_runtime::tls::client_hello;
 
+use super::resets::Socket;
 use super::{Error, LOCAL_TIMEOUT, QUEUE};
 
 const PREFIX: &str = "sibling";
@@ -59,7 +60,7 @@ pub(super) async fn ask(siblings: &[SocketAddr], zone: &str) -> Option<(Offer, T
 }
 
 /// Responds to a tunnel request from another ingress of this relay: discards the request's ClientHello, and sends `offer` as one byte.
-pub(super) async fn answer(socket: &mut UnixStream, offer: Offer) -> Result<(), Error> {
+pub(super) async fn answer(socket: &mut impl Socket, offer: Offer) -> Result<(), Error> {
     let skip_record = async {
         // A TLS record begins with its type, its version and its length (RFC 8446, section 5.1).
         socket.read_exact(&mut [0; 3]).await?;

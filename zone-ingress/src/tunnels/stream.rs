@@ -1,6 +1,8 @@
-//! Copies bytes between a socket and one stream of a tunnel. A half-close passes in both directions, and an error ends both.
+//! Copies bytes between a socket and one stream of a tunnel. A half-close passes in both directions, and an error resets both.
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::FutureExt;
@@ -10,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::backlog::{FULL_WINDOW, Reminder};
 use super::control::LastHeard;
 use super::metrics::Counted;
+use super::resets::{self, Socket};
 use super::{Context, Error, Refusal};
 
 /// Maximum number of concurrent calls in one tunnel. Each call uses one HTTP/2 stream.
@@ -24,14 +27,17 @@ const STANDING_QUEUE: usize = 256 * 1024;
 pub(super) async fn splice(
     context: &Context,
     heard: &LastHeard,
-    socket: impl AsyncRead + AsyncWrite,
+    mut socket: impl Socket,
     sender: SendStream<Bytes>,
     receiver: impl Future<Output = Result<RecvStream, h2::Error>>,
 ) -> Result<(), Error> {
     let _counted = Counted::new(&context.metrics.streams);
-    let (reader, writer) = tokio::io::split(socket);
-    let receiving = async { receive(context, heard, receiver.await?, writer).await };
-    tokio::try_join!(send(reader, sender).map(ignore_early_end), receiving).map(drop)
+    resets::arm(&socket)?;
+    // Linux reports a reset once. If a write gets that report, the next read sees an orderly end.
+    let ((reader, writer), was_reset) = (tokio::io::split(&mut socket), AtomicBool::new(false));
+    let receiving = async { receive(context, heard, receiver.await?, writer, &was_reset).await };
+    tokio::try_join!(send(reader, sender, &was_reset).map(ignore_early_end), receiving)?;
+    Ok(resets::disarm(&socket)?)
 }
 
 /// Treats a reset with NO_ERROR as a normal end. The other end has then sent all its bytes, and wants no more (RFC 9113, section 8.1).
@@ -42,7 +48,7 @@ fn ignore_early_end(result: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>) -> Result<(), Error> {
+async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>, was_reset: &AtomicBool) -> Result<(), Error> {
     let mut buffer = BytesMut::new();
     loop {
         if buffer.capacity() < CHUNK / 4 {
@@ -53,7 +59,9 @@ async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>)
             reason = poll_fn(|cx| stream.poll_reset(cx)) => return Err(h2::Error::from(reason?).into()),
             read = socket.read_buf(&mut buffer) => read?,
         };
-        if read == 0 {
+        if read == 0 && was_reset.load(Ordering::Relaxed) {
+            return Err(io::Error::from(ErrorKind::ConnectionReset).into());
+        } else if read == 0 {
             return Ok(stream.send_data(Bytes::new(), true)?);
         }
         let mut chunk = buffer.split().freeze();
@@ -70,7 +78,13 @@ async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>)
     }
 }
 
-async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, mut socket: impl AsyncWrite + Unpin) -> Result<(), Error> {
+async fn receive(
+    context: &Context,
+    heard: &LastHeard,
+    mut stream: RecvStream,
+    mut socket: impl AsyncWrite + Unpin,
+    was_reset: &AtomicBool,
+) -> Result<(), Error> {
     let (mut queue, mut unread) = (Queue::default(), context.backlog.share());
     // `withheld` counts the flow-control capacity that this end keeps back from the sender. That slows the sender down when the socket's
     // reader is slower than the tunnel.
@@ -86,8 +100,9 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
             biased;
             written = socket.write(queue.front()), if !queue.is_empty() => {
                 // The socket's peer has stopped reading. Return `Ok`, because the bytes that it sent in the other direction must still be
-                // delivered.
-                let Ok(written) = written else { return Ok(()) };
+                // delivered. EPIPE means that it has ended them in order.
+                let note = |error: &io::Error| was_reset.store(error.kind() != ErrorKind::BrokenPipe, Ordering::Relaxed);
+                let Ok(written) = written.inspect_err(note) else { return Ok(()) };
                 queue.advance(written);
                 unread.remove(written);
                 let may_withhold = window.now() == FULL_WINDOW && withheld + written + 2 * STANDING_QUEUE <= FULL_WINDOW as usize;

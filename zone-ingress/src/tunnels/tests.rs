@@ -25,7 +25,19 @@ fn context(settings: Settings) -> Arc<Context> {
 
 /// Passes a connection to the relay as its Envoy does.
 async fn connect(relay: &Arc<Relay>, purpose: &str) -> UnixStream {
-    let (mut envoy, program) = UnixStream::pair().unwrap();
+    let (envoy, program) = UnixStream::pair().unwrap();
+    limit_queue(&program);
+    pass(relay, purpose, "", envoy, program).await
+}
+
+/// Passes a call to the relay's loopback port, whose secret is `key`.
+async fn connect_over_tcp(relay: &Arc<Relay>, purpose: &str) -> TcpStream {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let envoy = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    pass(relay, purpose, "key", envoy, listener.accept().await.unwrap().0).await
+}
+
+async fn pass<S: Socket + 'static>(relay: &Arc<Relay>, purpose: &str, secret: &'static str, mut envoy: S, program: S) -> S {
     let length = |bytes: usize| u16::try_from(bytes).unwrap().to_be_bytes();
     let fields = [
         &[0; 12][..],
@@ -37,12 +49,13 @@ async fn connect(relay: &Arc<Relay>, purpose: &str) -> UnixStream {
     let header = [&header::SIGNATURE[..], &[0x21, 0x11], &length(fields.len()), &fields].concat();
     envoy.write_all(&header).await.unwrap();
     let relay = relay.clone();
-    tokio::spawn(async move { serve(program, &relay).await });
+    tokio::spawn(async move { serve(Box::new(program), secret, &relay).await });
     envoy
 }
 
 /// A test zone that is called through a relay. Its mock ingress sends the zone's name on each connection, and then echoes its input. After
-/// receiving the byte `!`, it sends zeros forever. After receiving `?`, it sends one MiB and closes the connection.
+/// receiving the byte `!`, it sends zeros forever. After receiving `?`, it sends one MiB and closes the connection. After
+/// `#`, it resets the connection.
 struct HiddenZone {
     context: Arc<Context>,
     _work_dir: tempfile::TempDir,
@@ -89,6 +102,7 @@ async fn hidden_zone(relay: &Arc<Relay>, zone: &str) -> HiddenZone {
                 match reader.read_u8().await? {
                     b'!' => tokio::io::copy(&mut tokio::io::repeat(0), &mut writer).await,
                     b'?' => tokio::io::copy(&mut tokio::io::repeat(0).take(MIB as u64), &mut writer).await,
+                    b'#' => reader.reunite(writer).unwrap().set_zero_linger().map(|()| 0),
                     _ => tokio::io::copy(&mut reader, &mut writer).await,
                 }
             });
@@ -151,6 +165,23 @@ async fn each_of_100_zones_gets_its_own_calls() {
     assert_eq!(call(&relay, "sni.msvc.default.other.web.80", "").await, "");
     let large = "x".repeat(20 * MIB);
     assert!(call(&relay, "a.zone-1.via", &large).await == format!("zone-1{large}"));
+}
+
+#[tokio::test]
+async fn call_over_tcp_needs_the_secret_and_ends_as_its_server_does() {
+    let relay = relay_of(&["shop".to_owned()], &[]);
+    let _zone = hidden_zone(&relay, "shop").await;
+    has_tunnels(&relay.context, 2).await;
+    for (command, wanted) in [(b"?", Ok(MIB)), (b"#", Err(io::ErrorKind::ConnectionReset))] {
+        let mut socket = connect_over_tcp(&relay, "keycall:a.shop.via").await;
+        socket.read_exact(&mut [0; 4]).await.unwrap();
+        socket.write_all(command).await.unwrap();
+        let end = wait::within("the call ends", socket.read_to_end(&mut Vec::new())).await;
+        assert_eq!(end.map_err(|error| error.kind()), wanted);
+    }
+    for purpose in ["call:a.shop.via", "kexcall:a.shop.via", "k"] {
+        assert!(connect_over_tcp(&relay, purpose).await.read_u8().await.is_err(), "{purpose}");
+    }
 }
 
 #[tokio::test]

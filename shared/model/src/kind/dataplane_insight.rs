@@ -30,6 +30,16 @@ pub struct DataplaneInsight {
     pub behind: Option<ConfigLag>,
 }
 
+/// The ability of an Envoy that has loaded Ursa's dynamic module.
+pub const MODULE: &str = "ursa.io/module";
+
+/// Whether Envoy's node metadata has an ability that both ends have confirmed. The sidecar process names it in the dynamic metadata at
+/// each start, and the zone repeats it in the bootstrap. So an upgrade of the zone changes no running Envoy, and a stored bootstrap
+/// promises nothing that its sidecar has lost.
+pub fn has_ability(metadata: &Value, key: &str) -> bool {
+    metadata[key] == "1" && metadata["dynamicMetadata"][key] == "1"
+}
+
 /// How long a proxy may lack its newest configuration before its zone reports it as behind.
 pub const BEHIND_AFTER: Duration = Duration::from_secs(10);
 

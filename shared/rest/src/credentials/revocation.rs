@@ -251,7 +251,8 @@ fn describe_effects(effects: &BTreeMap<String, RevocationEffect>) -> String {
         ),
     };
     format!(
-        " Called proxies refuse its certificates. Within the drain time (30 s by default), the open connections of all callers close at {ports}."
+        " Called proxies refuse its certificates, and end its open connections after the drain time (30 s by default). A proxy without \
+         Ursa's module for Envoy closes the connections of all callers at {ports}."
     )
 }
 

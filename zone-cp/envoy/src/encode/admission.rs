@@ -28,20 +28,24 @@ pub(super) fn of_permissions(permissions: &RbacPlan, trusted: &[String]) -> Admi
     AdmittedCallers {
         denied: denied(permissions, &allowed, trusted),
         allowed,
-        tolerated: CallerSet::default(),
+        ..AdmittedCallers::default()
     }
 }
 
 /// Returns the trust domains that may have connections at an HTTP port. The routes list single callers.
 pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> AdmittedCallers {
-    let permissions = routes.and_then(|routes| routes.routes.first()?.permissions.as_ref());
+    of_domains(routes.and_then(|routes| routes.routes.first()?.permissions.as_ref()), trusted)
+}
+
+/// Returns the trust domains that may have connections at a port with these permissions.
+pub(super) fn of_domains(permissions: Option<&RbacPlan>, trusted: &[String]) -> AdmittedCallers {
     let allowed: Option<CallerSet> = permissions.map(|permissions| callers(&permissions.allow).collect());
     let is_allowed = |domain: &CallerMatcher| allowed.as_ref().is_none_or(|allowed| allowed.overlaps(domain));
     let (allowed, tolerated): (Vec<_>, Vec<_>) = trusted.iter().map(|prefix| CallerMatcher::under(prefix)).partition(is_allowed);
     AdmittedCallers {
         allowed: allowed.into_iter().collect(),
-        denied: CallerSet::default(),
         tolerated: tolerated.into_iter().collect(),
+        ..AdmittedCallers::default()
     }
 }
 

@@ -20,8 +20,9 @@ use envoy_types::{
                 listener::v3::{Filter, Listener as Message, filter::ConfigType},
             },
             extensions::filters::network::{
-                http_connection_manager::v3::HttpConnectionManager, local_ratelimit::v3::LocalRateLimit, rbac::v3::Rbac,
-                set_filter_state::v3::Config as SetState, tcp_proxy::v3::TcpProxy as TcpMessage,
+                dynamic_modules::v3::DynamicModuleNetworkFilter, http_connection_manager::v3::HttpConnectionManager,
+                local_ratelimit::v3::LocalRateLimit, rbac::v3::Rbac, set_filter_state::v3::Config as SetState,
+                tcp_proxy::v3::TcpProxy as TcpMessage,
             },
         },
         google::protobuf::Any,
@@ -39,7 +40,7 @@ use ursa_zone_xds::{
 use super::{
     admission, caller,
     common::{ads, duration},
-    fingerprint, handshake, listener, rbac, renewal, tables,
+    fingerprint, handshake, listener, module, rbac, renewal, tables,
 };
 use crate::{
     names,
@@ -66,6 +67,8 @@ pub(super) enum Part {
         stat_prefix: String,
         admission: AdmittedCallers,
     },
+    /// The permissions by which the module ends the open connections of a TCP port.
+    ModuleCallers(RbacPlan),
     /// Stores the caller's identity for the routes of an HTTP port.
     Identity(AdmittedCallers),
     /// The text of a zone ingress' table.
@@ -85,7 +88,9 @@ impl Part {
     pub(super) fn admission(&self) -> Option<&AdmittedCallers> {
         match self {
             Self::Permissions { admission, .. } | Self::Identity(admission) => Some(admission),
-            Self::Limit(_) | Self::Gate(_) | Self::Table(_) | Self::Lookup | Self::Tcp(_) | Self::Http { .. } => None,
+            Self::Limit(_) | Self::Gate(_) | Self::ModuleCallers(_) | Self::Table(_) | Self::Lookup | Self::Tcp(_) | Self::Http { .. } => {
+                None
+            }
         }
     }
 
@@ -95,7 +100,13 @@ impl Part {
         let logs = match &mut plain {
             Self::Tcp(tcp) => mem::take(&mut tcp.logs),
             Self::Http { manager, .. } => mem::take(&mut manager.logs),
-            Self::Limit(_) | Self::Gate(_) | Self::Permissions { .. } | Self::Identity(_) | Self::Table(_) | Self::Lookup => Vec::new(),
+            Self::Limit(_)
+            | Self::Gate(_)
+            | Self::Permissions { .. }
+            | Self::ModuleCallers(_)
+            | Self::Identity(_)
+            | Self::Table(_)
+            | Self::Lookup => Vec::new(),
         };
         all.extend((!logs.is_empty()).then(|| plain.clone()));
         if let Self::Http { manager, .. } = &mut plain
@@ -111,6 +122,7 @@ impl Part {
             Self::Limit(_) => "/limit",
             Self::Gate(_) => "/handshake",
             Self::Permissions { .. } | Self::Identity(_) => GUARD,
+            Self::ModuleCallers(_) => "/ursa.module",
             Self::Table(_) => xds_names::TABLE,
             Self::Lookup => "/lookup",
             Self::Tcp(_) => "/tcp",
@@ -124,6 +136,7 @@ impl Part {
             Self::Limit(_) => vec![LocalRateLimit::type_url(), SetState::type_url()],
             Self::Gate(_) | Self::Identity(_) | Self::Table(_) | Self::Lookup => vec![SetState::type_url()],
             Self::Permissions { .. } => vec![Rbac::type_url()],
+            Self::ModuleCallers(_) => vec![DynamicModuleNetworkFilter::type_url()],
             Self::Tcp(_) => vec![TcpMessage::type_url()],
             Self::Http { .. } => vec![HttpConnectionManager::type_url()],
         }
@@ -138,6 +151,7 @@ impl Part {
             Self::Permissions {
                 permissions, stat_prefix, ..
             } => rbac::network(permissions, stat_prefix),
+            Self::ModuleCallers(permissions) => module::tcp_callers(name, permissions),
             Self::Identity(_) => caller::remember(),
             Self::Table(text) => tables::store(text),
             Self::Lookup => tables::lookup(),
@@ -216,7 +230,8 @@ impl EcdsListener {
         for ((encoded, chain), parts) in message.filter_chains.iter_mut().zip(&fixed.chains).zip(&self.chains) {
             let has_handler = matches!(parts.last(), Some((_, Part::Tcp(_) | Part::Http { .. })));
             let inline_handler = encoded.filters.pop().filter(|_| !has_handler);
-            encoded.filters.truncate(chain.filters.len());
+            let of_module = encoded.filters.first().is_some_and(|first| first.name == ursa_module::EXTENSION);
+            encoded.filters.truncate(usize::from(of_module) + chain.filters.len());
             let discovered = parts.iter().map(|(name, part)| {
                 // Envoy subscribes to routes only while it starts a listener. So the chain needs a manager even if Envoy refuses the first one.
                 let default = match (part, &chain.handler) {
@@ -264,6 +279,8 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
     let mut fixed = TcpProxy {
         permissions: tcp.permissions.as_ref().map(|_| RbacPlan::default()),
         decides_at_handshake: tcp.decides_at_handshake,
+        // With permissions, the module's filter travels apart too.
+        has_module: tcp.has_module && tcp.permissions.is_none(),
         ..TcpProxy::to(&tcp.stat_prefix)
     };
     // A port that begins to refuse every connection also closes the open ones.
@@ -271,12 +288,16 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
         fixed.targets.clone_from(&tcp.targets);
     }
     let mut proxy = mem::replace(tcp, fixed);
+    let callers = proxy.permissions.clone().filter(|_| proxy.has_module).map(Part::ModuleCallers);
     let guard = proxy.permissions.take().map(|permissions| Part::Permissions {
-        admission: admission::of_permissions(&permissions, trusted),
+        admission: AdmittedCallers {
+            domains: proxy.has_module.then(|| admission::of_domains(Some(&permissions), trusted).into()),
+            ..admission::of_permissions(&permissions, trusted)
+        },
         stat_prefix: proxy.stat_prefix.clone(),
         permissions,
     });
-    gate.into_iter().chain(guard).chain([Part::Tcp(proxy)]).collect()
+    callers.into_iter().chain(gate).chain(guard).chain([Part::Tcp(proxy)]).collect()
 }
 
 /// Takes out what a request may go without until [`renewal`] has moved its client. The routes refuse a path that lacks its normalization.

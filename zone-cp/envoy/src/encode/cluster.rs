@@ -44,7 +44,7 @@ use super::{
     common::{address, ads, boolean, duration, ip_and_port, mesh_tls, pipe, uint},
     crossing, defaults, health_check,
     listener::http_filter,
-    named_hosts, on_demand, outside, retry_budget, retry_marks,
+    module, named_hosts, on_demand, outside, retry_budget, retry_marks,
 };
 use crate::plan::{
     ClusterPlan, TextMatch,
@@ -154,13 +154,25 @@ pub(super) fn encode(name: &str, cluster: &ClusterPlan) -> Message {
                 cluster
                     .sends_addresses
                     .then(|| on_demand::send_addresses(cluster.leg == Some(CrossZoneHop::ToTunnel)))
-            }),
+            })
+            .or_else(|| cluster.has_module.then(module::socket)),
     });
+    // The first match wins. The second serves a proxy that has lost the module.
+    let with_module = || {
+        message!(TransportSocketMatch {
+            name: format!("plain-text/{}", ursa_module::EXTENSION),
+            transport_socket: Some(module::socket()),
+            ..plain_text()
+        })
+    };
+    message
+        .transport_socket_matches
+        .extend((cluster.has_plain_hosts && cluster.has_module).then(with_module));
     message.transport_socket_matches.extend(cluster.has_plain_hosts.then(plain_text));
     crossing::keep_alive(&mut message, cluster);
     health_check::stop_at_proxy(&mut message, cluster);
     if let Some(leg) = cluster.leg {
-        crossing::cluster(&mut message, leg);
+        crossing::cluster(&mut message, leg, &cluster.members);
     }
     message
 }

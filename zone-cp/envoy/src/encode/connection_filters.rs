@@ -6,17 +6,14 @@
 use envoy_types::{
     pb::{
         envoy::{
-            config::{
-                core::v3::TypedExtensionConfig,
-                listener::v3::{Listener, filter::ConfigType},
-            },
+            config::core::v3::TypedExtensionConfig,
             extensions::filters::{
                 common::set_filter_state::v3::{FilterStateValue, filter_state_value::SharedWithUpstream},
                 http::{
                     composite::v3::{Composite, ExecuteFilterAction, FilterChainConfiguration},
                     set_filter_state::v3::Config as SetState,
                 },
-                network::http_connection_manager::v3::{HttpConnectionManager, HttpFilter},
+                network::http_connection_manager::v3::HttpFilter,
             },
             r#type::matcher::v3::HttpRequestHeaderMatchInput,
         },
@@ -32,13 +29,12 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use prost::{Message, Name};
 use ursa_zone_xds::message;
 
 use super::{caller, lingering, listener::http_filter, predicate, refusal};
 use crate::plan::listener::HttpConnectionManagerPlan;
 
-const FILTER: &str = "ursa.connections";
+pub(super) const FILTER: &str = "ursa.connections";
 /// Matches the length of a body from 100 kB on. A smaller one fits into the client's socket, so the client never writes into a reset.
 const LARGE_BODY: &str = "[0-9]{6,}";
 /// Matches the schemes of `Authorization` that log a connection in, and not a request. Source: RFC 4559, 6.
@@ -113,33 +109,4 @@ fn run(predicate: Option<Predicate>, filters: Vec<TypedExtensionConfig>) -> Fiel
         predicate,
         on_match: Some(predicate::act("run", pack_any(action))),
     })
-}
-
-/// Takes the filter out of an encoded listener, and returns both. A MeshProxyPatch must not see the filter: it finds filters by their index,
-/// and its JSON would drop the field by which Lua filters share their memory.
-pub(crate) fn take_out(listener: &[u8]) -> Option<(Vec<u8>, HttpFilter)> {
-    let mut taken = None;
-    let rest = edit_filters(listener, |filters| {
-        taken = filters.extract_if(.., |filter| filter.name == FILTER).last().or(taken.take());
-    });
-    rest.zip(taken)
-}
-
-/// Puts the filter of [`take_out`] back into an encoded listener.
-pub(crate) fn put_back(listener: Vec<u8>, filter: &HttpFilter) -> Vec<u8> {
-    edit_filters(&listener, |filters| filters.insert(0, filter.clone())).unwrap_or(listener)
-}
-
-fn edit_filters(listener: &[u8], mut edit: impl FnMut(&mut Vec<HttpFilter>)) -> Option<Vec<u8>> {
-    let mut listener = Listener::decode(listener).ok()?;
-    for filter in listener.filter_chains.iter_mut().flat_map(|chain| &mut chain.filters) {
-        if let Some(ConfigType::TypedConfig(config)) = &mut filter.config_type
-            && config.type_url == HttpConnectionManager::type_url()
-        {
-            let mut manager = HttpConnectionManager::decode(config.value.as_slice()).ok()?;
-            edit(&mut manager.http_filters);
-            *config = pack_any(manager);
-        }
-    }
-    Some(listener.encode_to_vec())
 }

@@ -45,7 +45,7 @@ use crate::plan::{
 
 /// Maximum bytes that Envoy may queue for a connection. The kernel's queue of unsent bytes gets the same limit.
 pub(super) const QUEUE: u32 = 64 * 1024;
-/// Bytes that Envoy may queue for a Unix socket of a tunnel. A call passes several of these sockets.
+/// Bytes that Envoy may queue for a local socket of a tunnel. A call passes several of these sockets.
 const TUNNEL_QUEUE: u32 = 16 * 1024;
 /// Receive buffer of the ingress' connections to instances. Linux doubles it, which allows 2 Gbit/s at a round trip of 1 ms.
 const RECEIVE_BUFFER: u32 = 128 * 1024;
@@ -96,16 +96,19 @@ pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::ClusterPlan) {
 }
 
 /// Adds the buffer and socket settings to a cluster, according to the hop (`leg`) that it serves.
-pub(super) fn cluster(message: &mut Cluster, leg: CrossZoneHop) {
+pub(super) fn cluster(message: &mut Cluster, leg: CrossZoneHop, members: &ClusterDiscovery) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
         // The hop to the application needs only the buffer limit that is set above. That limit bounds how much data Envoy queues from the
         // application before it stops reading.
         CrossZoneHop::ToApplication => return,
-        // Socket options of a cluster have no effect on a Unix socket.
         CrossZoneHop::ToTunnel => {
             message.per_connection_buffer_limit_bytes = Some(uint(TUNNEL_QUEUE));
-            return;
+            // Socket options of a cluster have no effect on a Unix socket.
+            if matches!(members, ClusterDiscovery::Pipe(_)) {
+                return;
+            }
+            &[(TCP_NOTSENT_LOWAT, TUNNEL_QUEUE), (SO_RCVBUF, 2 * TUNNEL_QUEUE)]
         }
         CrossZoneHop::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         CrossZoneHop::ToIngress => &[(TCP_NOTSENT_LOWAT, QUEUE)],
@@ -153,6 +156,14 @@ pub(super) fn purpose(format: &str) -> TlvEntry {
             format: Some(Format::TextFormatSource(inline_text(format))),
         })),
     })
+}
+
+/// Builds the network filter that sends a connection to the address in this variable of Envoy's environment.
+pub(crate) fn address_from_environment(variable: &&str) -> Any {
+    let format = format!("%ENVIRONMENT({variable})%");
+    pack_any(message!(Config {
+        on_new_connection: vec![super::caller::value("envoy.network.transport_socket.original_dst_address", &format)],
+    }))
 }
 
 /// Builds the network filter that stores, under `key`, the position of a connection's SNI on a hash ring.

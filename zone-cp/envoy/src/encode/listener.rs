@@ -51,7 +51,7 @@ use super::{
     call_log, caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, cel_filter, duration, mesh_tls, metadata, range, uint},
-    connection_filters, defaults, gateway, guard_slot, handshake, on_demand, outcomes, rbac,
+    connection_filters, defaults, gateway, guard_slot, handshake, module, on_demand, outcomes, rbac,
 };
 use crate::plan::{
     ListenerPlan, TextMatch, WeightedTarget,
@@ -134,10 +134,9 @@ fn chain(chain: &FilterChain) -> ChainMessage {
         name: chain.name.clone().unwrap_or_default(),
         filter_chain_match: matching(chain),
         transport_socket: chain.tls.as_ref().map(tls).or_else(|| chain.public_tls.as_ref().map(gateway::tls)),
-        filters: chain
-            .filters
-            .iter()
-            .map(|of_policy| filter(of_policy.name, of_policy.message()))
+        filters: module::network_filter(&chain.handler)
+            .into_iter()
+            .chain(chain.filters.iter().map(|of_policy| filter(of_policy.name, of_policy.message())))
             .chain(handler(&chain.handler))
             .collect(),
     })
@@ -189,7 +188,7 @@ fn handler(handler: &ConnectionHandler) -> Vec<Filter> {
     }
 }
 
-fn filter(name: &str, config: Any) -> Filter {
+pub(super) fn filter(name: &str, config: Any) -> Filter {
     message!(Filter {
         name: name.into(),
         config_type: Some(filter::ConfigType::TypedConfig(config)),
@@ -241,6 +240,7 @@ pub(super) fn manager(http: &HttpConnectionManagerPlan) -> HttpConnectionManager
         let stats = message!(GrpcStats { emit_filter_state: true });
         filters.push(http_filter("envoy.filters.http.grpc_stats", pack_any(stats)));
     }
+    filters.extend(http.has_module.then(module::http_filter));
     filters.push(http_filter("envoy.filters.http.router", pack_any(Router::default())));
     let manager = message!(HttpConnectionManager {
         codec_type: CodecType::Auto.into(),

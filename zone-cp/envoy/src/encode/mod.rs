@@ -26,7 +26,7 @@ mod caller;
 mod choice;
 mod cluster;
 mod common;
-pub(crate) mod connection_filters;
+mod connection_filters;
 pub(crate) mod crossing;
 pub(crate) mod defaults;
 mod endpoint;
@@ -34,9 +34,11 @@ mod gateway;
 pub(crate) mod guard_slot;
 pub(crate) mod handshake;
 mod health_check;
+pub(crate) mod hidden_filters;
 pub(crate) mod lingering;
 mod listener;
 mod metrics;
+pub(crate) mod module;
 pub(crate) mod named_hosts;
 mod names;
 pub(crate) mod on_demand;
@@ -259,7 +261,13 @@ impl EncodingCache {
             let permissions = routes.routes.first().and_then(|route| route.permissions.as_ref());
             let resource = match permissions.zip(trusted.get(name.as_str())) {
                 Some((permissions, trusted)) => {
-                    self.guarded_routes(before, name, routes, &admission::of_permissions(permissions, trusted), guards)
+                    // The chain's own guard has its trust domains.
+                    let domains = routes.module_callers.as_ref().map(|_| Box::default());
+                    let admission = AdmittedCallers {
+                        domains,
+                        ..admission::of_permissions(permissions, trusted)
+                    };
+                    self.guarded_routes(before, name, routes, &admission, guards)
                 }
                 None => self.shared(before, XdsType::Route, name, routes, || route::encode(name, routes)),
             };

@@ -75,6 +75,11 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
             })],
             hosts => hosts.iter().map(host).collect(),
         },
+        typed_per_filter_config: config
+            .module_callers
+            .iter()
+            .map(|callers| super::module::http_callers(name, callers))
+            .collect(),
         ignore_port_in_host_matching: !config.hosts.is_empty(),
     })
 }

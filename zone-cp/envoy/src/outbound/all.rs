@@ -71,6 +71,7 @@ pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<OutboundResourceRules>>,
     security: Security,
     lacks_route_filters: bool,
+    has_module: bool,
     /// The proxy's labels that load balancing compares with the labels of endpoints.
     compared: Labels,
 }
@@ -107,6 +108,7 @@ impl Caller {
             rules: builder.matched.outbound.clone(),
             security: builder.security.clone(),
             lacks_route_filters: builder.lacks_route_filters,
+            has_module: builder.has_module,
             compared: locality::compared(builder.matched, builder.destinations, &builder.dataplane.resource),
         }
     }
@@ -114,7 +116,7 @@ impl Caller {
     pub(super) fn same(&self, other: &Self) -> bool {
         let same_rules = |(a, b): (&Arc<OutboundResourceRules>, &Arc<OutboundResourceRules>)| Arc::ptr_eq(a, b) || a == b;
         self.security == other.security
-            && self.lacks_route_filters == other.lacks_route_filters
+            && (self.lacks_route_filters, self.has_module) == (other.lacks_route_filters, other.has_module)
             && self.compared == other.compared
             && self.rules.len() == other.rules.len()
             && self.rules.values().zip(other.rules.values()).all(same_rules)
@@ -288,6 +290,7 @@ fn make(proxy: &Builder<'_>) -> Part {
     if let Some(tracer) = &builder.tracer {
         tracer.trace(&mut builder.plan);
     }
+    crate::module::add(&mut builder);
     Part {
         plan: builder.plan,
         eds_clusters: builder.eds_clusters,

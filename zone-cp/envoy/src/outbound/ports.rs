@@ -125,6 +125,7 @@ impl OutboundPortPlan {
         let name = kri.to_string();
         builder.reads.destination(backend.destination.resource());
         let (handler, routes) = handler_to(&mut builder, backend, &kri, &name);
+        crate::module::add(&mut builder);
         let stamped = |topic: ConfigDependencyKey| {
             let stamp = proxy.mesh.stamp(&topic);
             (topic, stamp)

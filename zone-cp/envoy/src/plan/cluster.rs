@@ -62,6 +62,9 @@ pub struct ClusterPlan {
     /// TLS to servers outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_tls: Option<ExternalServerTls>,
+    /// Whether the connections without TLS use the socket of Ursa's dynamic module.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_module: bool,
 }
 
 /// The part of a call between zones that a cluster's connections carry.
@@ -74,7 +77,7 @@ pub enum CrossZoneHop {
     /// The hop from the destination's sidecar to its application. On the way back to the caller's zone, HTTP responses share one
     /// connection.
     ToApplication,
-    /// The hop from a zone ingress' Envoy to a Unix socket of the `zone-ingress` program. That program runs the tunnels to hidden zones,
+    /// The hop from a zone ingress' Envoy to a socket of the `zone-ingress` program. That program runs the tunnels to hidden zones,
     /// which accept no incoming connections.
     ToTunnel,
 }
@@ -131,6 +134,7 @@ impl ClusterPlan {
             tls: None,
             has_plain_hosts: false,
             server_tls: None,
+            has_module: false,
         }
     }
 

@@ -377,6 +377,7 @@ impl HttpConnectionManagerPlan {
             request_headers_timeout: Duration::ZERO,
             logs: Vec::new(),
             counted_as: None,
+            has_module: false,
             plain_text_paths: None,
             tracing: None,
             public: None,
@@ -407,6 +408,7 @@ impl TcpProxy {
             waits_for_cluster: None,
             logs: Vec::new(),
             counted_as: None,
+            has_module: false,
         }
     }
 }
@@ -467,6 +469,9 @@ pub struct HttpConnectionManagerPlan {
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_as: Option<CallStatsPlan>,
+    /// Whether Ursa's dynamic module looks after the connections and calls.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_module: bool,
     /// Set if the manager serves the plain-text paths of the inbound at this socket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plain_text_paths: Option<IpAndPort>,
@@ -511,4 +516,7 @@ pub struct TcpProxy {
     /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_as: Option<CallStatsPlan>,
+    /// Whether Ursa's dynamic module looks after the connections.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_module: bool,
 }

@@ -28,6 +28,9 @@ pub struct RouteConfig {
     /// The virtual hosts of a gateway. A gateway uses these instead of `routes`, which apply to all hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VirtualHost>,
+    /// The permissions of the routes, if Ursa's dynamic module ends the running calls of a caller that loses one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub module_callers: Option<RbacPlan>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

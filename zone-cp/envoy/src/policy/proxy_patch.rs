@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use prost::Message;
 use ursa_model::{
     Kind,
@@ -19,7 +18,7 @@ use ursa_policy::ProxyPolicies;
 
 use super::metric;
 use crate::{
-    encode::{ByType, changed, connection_filters},
+    encode::{ByType, changed, hidden_filters::HiddenFilters},
     names,
     plan::{ProxyConfigPlan, cluster::ClusterDiscovery, listener::ListenerDirection},
     snapshot::{XdsResource, XdsResourceFallbacks, XdsType},
@@ -45,9 +44,14 @@ pub(crate) fn of(matched: &ProxyPolicies) -> Vec<EnvoyModification> {
 
 /// Whether a modification patches the `lbPolicy` of this cluster. Envoy would ignore it beside the `loadBalancingPolicy` of an adaptive cluster.
 pub(crate) fn sets_balancer(matched: &ProxyPolicies, plan: &ProxyConfigPlan, cluster: &str) -> bool {
+    sets_field(matched, plan, cluster, ["lbPolicy", "lb_policy"])
+}
+
+/// Whether a modification of this cluster names a field, in one of its spellings.
+pub(crate) fn sets_field(matched: &ProxyPolicies, plan: &ProxyConfigPlan, cluster: &str, spellings: [&str; 2]) -> bool {
     of(matched).iter().any(|modification| {
         let written = serde_json::to_string(&modification.cluster).unwrap_or_default();
-        (written.contains("lbPolicy") || written.contains("lb_policy"))
+        spellings.iter().any(|field| written.contains(field))
             && is_about(
                 plan,
                 modification,
@@ -79,8 +83,8 @@ struct Original<'a> {
     encoded: Option<XdsResource>,
     /// If a modification added this resource, the definition that the modification contains. Otherwise `None`.
     added: Option<&'a str>,
-    /// The filter of a listener that `message` lacks, because modifications must not see it.
-    hidden_filter: Option<HttpFilter>,
+    /// The filters of a listener that `message` lacks, because modifications must not see them.
+    hidden_filters: Option<HiddenFilters>,
     /// Index of the first modification that can apply to the resource.
     since: usize,
 }
@@ -103,8 +107,8 @@ pub(crate) fn apply(plan: &ProxyConfigPlan, resources: &mut ByType) -> (XdsResou
             if !all.iter().any(|(_, modification)| is_about(plan, modification, kind, name, origin)) {
                 continue;
             }
-            let parts = (kind == XdsType::Listener).then(|| connection_filters::take_out(&resource.bytes));
-            let (rest, hidden_filter) = parts.flatten().unzip();
+            let parts = (kind == XdsType::Listener).then(|| HiddenFilters::take_out(&resource.bytes));
+            let (rest, hidden_filters) = parts.flatten().unzip();
             match envoy::decode(message, rest.as_deref().unwrap_or(&resource.bytes)) {
                 Ok(message) => originals.push(Original {
                     kind,
@@ -113,7 +117,7 @@ pub(crate) fn apply(plan: &ProxyConfigPlan, resources: &mut ByType) -> (XdsResou
                     message,
                     encoded: Some(resource.clone()),
                     added: None,
-                    hidden_filter,
+                    hidden_filters,
                     since: 0,
                 }),
                 Err(why) => drop(problems.insert(format!("MeshProxyPatch cannot change {name}: {why}"))),
@@ -178,7 +182,7 @@ fn added<'a>(all: &[(usize, &'a EnvoyModification)], problems: &mut BTreeSet<Str
                         message,
                         encoded: None,
                         added: Some(value),
-                        hidden_filter: None,
+                        hidden_filters: None,
                         since: index + 1,
                     });
                 }
@@ -309,9 +313,9 @@ impl Original<'_> {
             let is_named = self.kind == XdsType::Listener && sets_server_name(&because) && filters::use_server_name(&mut message);
             let inputs = (version, self.added, &because);
             let bytes = self
-                .hidden_filter
+                .hidden_filters
                 .iter()
-                .fold(message.encode_to_vec(), connection_filters::put_back);
+                .fold(message.encode_to_vec(), |bytes, hidden| hidden.put_back(bytes));
             match is_named {
                 true => changed(self.kind, &self.name, version, &(inputs, "server name"), bytes),
                 false => changed(self.kind, &self.name, version, &inputs, bytes),

@@ -7,6 +7,8 @@
 //! | a hidden zone | with the SNI of its probe | `probe:` |
 //! | a hidden zone behind an HTTP proxy | to the port of another zone's address | `forward:HOST:PORT` |
 //!
+//! Calls go over TCP, which passes a reset on, unless the program is too old. All else goes through its Unix socket.
+//!
 //! A relay has no filter chains for the services of hidden zones, so a change of those services drains no connection. The side of the
 //! `zone-ingress` program is in `zone-ingress/src/tunnels`.
 
@@ -22,7 +24,7 @@ use ursa_model::{
         mesh_service::{MeshService, ServiceState},
         mesh_traffic_permission::PermissionMatch,
     },
-    relay::{self, RELAY},
+    relay::{self, CALLS_ADDRESS_VARIABLE, CALLS_SECRET_VARIABLE, RELAY},
     sni::sni as sni_of,
 };
 use ursa_policy::{ParsedResource, ServiceDestination};
@@ -33,9 +35,11 @@ use ursa_zone_world::{
 use ursa_zone_xds::snapshot::SidecarSettings;
 
 use crate::{
-    Builder, CONNECT_TIMEOUT, names,
+    Builder, CONNECT_TIMEOUT,
+    encode::crossing::address_from_environment,
+    names,
     plan::{
-        ClusterPlan, IpAndPort, ListenerPlan,
+        ClusterPlan, FilterExtension, IpAndPort, ListenerPlan,
         cluster::{ClusterDiscovery, CrossZoneHop},
         listener::{ConnectionHandler, ConnectionSource, DownstreamTls, FilterChain, ListenerDirection, TcpProxy},
         permission::{RbacPlan, RbacRule},
@@ -46,6 +50,8 @@ use crate::{
 
 /// Name of the cluster that leads to the Unix socket of the `zone-ingress` program.
 const PROGRAM: &str = "self_zoneingress_program";
+/// Name of the cluster that leads to the loopback port of that program.
+const CALLS: &str = "self_zoneingress_calls";
 /// Name of the listener and the cluster that add TLS to the outgoing tunnel connections of a hidden zone (a zone that accepts no incoming
 /// connections). The listener accepts these connections from the `zone-ingress` program. The cluster wraps them in TLS, and sends them back
 /// to that program.
@@ -70,6 +76,16 @@ pub(super) fn build(builder: &mut Builder<'_>, section: &str, socket: &IpAndPort
     };
     let mut program = pipe_cluster(path("relay"));
     program.sends_addresses = true;
+    if builder.takes_calls_over_tcp {
+        let members = ClusterDiscovery::OriginalDestination;
+        builder.plan.clusters.insert(
+            CALLS.into(),
+            ClusterPlan {
+                members,
+                ..program.clone()
+            },
+        );
+    }
     builder.plan.clusters.insert(PROGRAM.into(), program);
     chains
 }
@@ -92,6 +108,22 @@ fn to_program(name: &str, purpose: String) -> TcpProxy {
     }
 }
 
+/// Returns the chain that passes calls to the `zone-ingress` program. See [`to_program`].
+fn calls_to_program(builder: &Builder<'_>, name: &str, purpose: String) -> FilterChain {
+    if !builder.takes_calls_over_tcp {
+        return FilterChain::new(ConnectionHandler::Tcp(to_program(name, purpose)));
+    }
+    let tcp = TcpProxy {
+        targets: TcpProxy::to(CALLS).targets,
+        ..to_program(name, format!("%ENVIRONMENT({CALLS_SECRET_VARIABLE})%{purpose}"))
+    };
+    let address = FilterExtension::new("ursa.program_address", CALLS_ADDRESS_VARIABLE, address_from_environment);
+    FilterChain {
+        filters: vec![address],
+        ..FilterChain::new(ConnectionHandler::Tcp(tcp))
+    }
+}
+
 fn named_chain(name: String, server_names: Vec<String>, tcp: TcpProxy) -> FilterChain {
     FilterChain {
         name: Some(name),
@@ -100,7 +132,7 @@ fn named_chain(name: String, server_names: Vec<String>, tcp: TcpProxy) -> Filter
     }
 }
 
-fn listener(socket: IpAndPort, tcp: TcpProxy) -> ListenerPlan {
+fn listener(socket: IpAndPort, chain: FilterChain) -> ListenerPlan {
     ListenerPlan {
         socket,
         source: ConnectionSource::OwnSocket,
@@ -113,7 +145,7 @@ fn listener(socket: IpAndPort, tcp: TcpProxy) -> ListenerPlan {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: vec![FilterChain::new(ConnectionHandler::Tcp(tcp))],
+        chains: vec![chain],
         tags: BTreeMap::new(),
     }
 }
@@ -130,11 +162,8 @@ fn own_tls<'a>(builder: &'a Builder<'_>) -> Result<&'a MeshTls, String> {
 fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
     let mesh = builder.mesh;
     let zones: BTreeSet<&str> = mesh.relays.zones_behind(&mesh.zone).collect();
-    let mut calls = named_chain(
-        "relay".into(),
-        Vec::new(),
-        to_program("relay", "call:%REQUESTED_SERVER_NAME%".into()),
-    );
+    let mut calls = calls_to_program(builder, "relay", "call:%REQUESTED_SERVER_NAME%".into());
+    calls.name = Some("relay".into());
     // Apply the policies only to the filter chain, and give them a dummy cluster to modify. The chain's real cluster also carries the
     // tunnel connections, which policies must not affect.
     let mut unused = ClusterPlan::new(ClusterDiscovery::Nobody, CONNECT_TIMEOUT);
@@ -232,7 +261,10 @@ fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &IpAndPort, path:
         Ok(cluster) => {
             builder.plan.clusters.insert(DIAL.into(), cluster);
             // This listener uses a Unix socket. The address with port 0 only distinguishes it from the other listeners in the plan.
-            let mut dial = listener(IpAndPort { port: 0, ..*socket }, TcpProxy::to(DIAL));
+            let mut dial = listener(
+                IpAndPort { port: 0, ..*socket },
+                FilterChain::new(ConnectionHandler::Tcp(TcpProxy::to(DIAL))),
+            );
             dial.pipe = Some(path("dial"));
             builder.listen(DIAL, dial);
             let addresses: Vec<String> = mesh.zone_addresses(relay).map(|(host, port)| authority(host, port)).collect();
@@ -282,7 +314,11 @@ fn forward_listeners(builder: &mut Builder<'_>, socket: &IpAndPort) {
     }
     for ((host, remote_port), port) in ports {
         // Remove percent signs, which would begin a command in the format string. A valid host has none.
-        let tcp = to_program("forward", format!("forward:{}", authority(host, *remote_port).replace('%', "")));
-        builder.listen(&names::forward(*port), listener(IpAndPort { port: *port, ..*socket }, tcp));
+        let chain = calls_to_program(
+            builder,
+            "forward",
+            format!("forward:{}", authority(host, *remote_port).replace('%', "")),
+        );
+        builder.listen(&names::forward(*port), listener(IpAndPort { port: *port, ..*socket }, chain));
     }
 }

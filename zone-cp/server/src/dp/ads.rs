@@ -10,6 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};
 use tracing::{Instrument, info_span, warn};
+use ursa_model::kind::dataplane_insight::{MODULE, has_ability};
 use ursa_model::{Kind, ResourceKey, Timestamp, labels, relay};
 use ursa_pki::token::{TokenDigest, TokenSummary};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
@@ -290,6 +291,8 @@ impl AdsServer {
             has_edge_socket_options: meta.has_edge_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,
             lacks_route_filters: meta.lacks_route_filters,
+            has_module: has_ability(&meta.all, MODULE),
+            takes_calls_over_tcp: has_ability(&meta.all, ursa_model::relay::CALLS_OVER_TCP),
             has_ipv6: meta.has_ipv6,
             refuses_calls: meta.refuses_calls,
             has_call_log: meta.has_call_log,

@@ -1,4 +1,4 @@
-//! Closes the connections of a filter chain when a caller has lost its right to them.
+//! Closes the connections of a filter chain when it has lost a trust domain, or a caller at a proxy without Ursa's module.
 //!
 //! A new guard applies only to new connections or requests, and Envoy ends open ones only when it replaces their chain. It chooses the chain
 //! before it sees the certificate, so the other callers lose their connections too. The client first gets the listener with a mark on that
@@ -12,6 +12,7 @@ use envoy_types::pb::envoy::config::{core::v3::Metadata, listener::v3::Listener}
 use prost::Message;
 
 use crate::{
+    admission::Loss,
     guards::{GuardVersions, RestrictedFilterChains},
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
@@ -35,7 +36,7 @@ impl Closing {
 
     /// Marks the chains at which this snapshot admits fewer callers than before.
     pub(super) fn compare(&mut self, newest: &ProxySnapshot) {
-        self.guards.find_narrowed(newest, &mut self.marked);
+        self.guards.find_narrowed(newest, Loss::Chain, &mut self.marked);
         self.guards = GuardVersions::of(newest);
     }
 

@@ -290,6 +290,11 @@ pub(super) fn config(bootstrap: &BootstrapHandler, request: &Request, registered
     let has_peer_defaults = serde_json::from_value(request.version.clone()).is_ok_and(|version| metadata::is_envoy_1_40(&version));
     if has_peer_defaults {
         config["node"]["metadata"][metadata::PEER_DEFAULTS] = "1".into();
+        for ability in [ursa_model::kind::dataplane_insight::MODULE, ursa_model::relay::CALLS_OVER_TCP] {
+            if let Some(version) = request.dynamic_metadata.get(ability) {
+                config["node"]["metadata"][ability] = version.as_str().into();
+            }
+        }
     }
     // The sidecar of an ingress controller is a gateway too, but only its own application calls it.
     let faces_strangers = networking.gateway.is_some() && networking.transparent_proxying.is_none();

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use ursa_questions::survey::ClosedConnections;
 use ursa_zone_xds::{
+    admission::Loss,
     guards::{GuardVersions, RestrictedFilterChains},
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
@@ -14,12 +15,24 @@ use super::{super::config::redact_keys, SHOWN};
 
 /// Returns the listeners whose connections close when a proxy goes from one configuration to another.
 pub(super) fn between(before: &ProxySnapshot, after: &ProxySnapshot) -> Vec<ClosedConnections> {
-    let mut narrowed = RestrictedFilterChains::default();
-    GuardVersions::of(before).find_narrowed(after, &mut narrowed);
+    let (guards, [mut narrowed, mut spared]) = (GuardVersions::of(before), <[RestrictedFilterChains; 2]>::default());
+    guards.find_narrowed(after, Loss::Chain, &mut narrowed);
+    guards.find_narrowed(after, Loss::SingleCallers, &mut spared);
     let closed = before.of(XdsType::Listener).values().filter_map(|listener| {
         let (next, narrowed) = (after.of(XdsType::Listener).get(&listener.name), narrowed.indexes(listener));
         let is_same = next.is_some_and(|next| next.version == listener.version) && narrowed.is_empty();
-        (!is_same).then(|| at_listener(listener, next, &narrowed))?
+        let of_single_callers = || {
+            let spared = Some(spared.indexes(listener)).filter(|chains| !chains.is_empty())?;
+            Some(ClosedConnections {
+                spares_other_callers: true,
+                reason: "only those of the callers that lose a permission".into(),
+                ..at_listener(listener, next, &spared)?
+            })
+        };
+        (!is_same)
+            .then(|| at_listener(listener, next, &narrowed))
+            .flatten()
+            .or_else(of_single_callers)
     });
     closed.collect()
 }
@@ -52,6 +65,7 @@ fn at_listener(listener: &XdsResource, next: Option<&XdsResource>, narrowed: &[u
         only: named
             .filter(|named| named.len() < chains.len() && named.len() <= SHOWN)
             .unwrap_or_default(),
+        spares_other_callers: false,
         reason: reason.to_owned(),
     })
 }
