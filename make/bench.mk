@@ -46,6 +46,10 @@ bench-calls: prerequisites envoy ## bench: the cost of a call between zones, thr
 	$(bench_programs)
 	@exec $(bench) scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
+bench-module: prerequisites envoy ## bench: what Ursa's module for Envoy costs; needs valgrind | OLD=folder compares with earlier programs, and not with the module turned off
+	$(bench_programs)
+	@exec $(bench) scale module --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(OLD),--old "$(OLD)")
+
 bench-balancing: prerequisites envoy ## bench: four load balancers with slow and failing instances; 40 minutes | ZONES=1,2 CALLERS=1,20 SCENARIOS=slow,failing
 	$(bench_programs)
 	@ulimit -Sn hard; exec $(bench) scale balancing --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ZONES),--zones $(ZONES)) \

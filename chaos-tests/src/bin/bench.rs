@@ -108,6 +108,15 @@ enum Scale {
         #[arg(long, value_name = "FOLDER")]
         old: Option<PathBuf>,
     },
+    /// Measure what Ursa's module for Envoy costs a call, a download and a sidecar
+    Module {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Compare with the earlier programs in this folder [default: with the module turned off]
+        #[arg(long, value_name = "FOLDER")]
+        old: Option<PathBuf>,
+    },
     /// Check that memory and disk level off while two zones get a month's changes, Pods and call reports in an hour
     Soak {
         /// The Envoy binary
@@ -374,6 +383,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             envoy,
         }),
         Scale::Large { envoy, old } => scale::ScaleBenchmark::Large(large::LargeZoneBenchOptions { envoy, old }),
+        Scale::Module { envoy, old } => scale::ScaleBenchmark::Module(scale::module::ModuleBenchOptions { envoy, old }),
         Scale::Soak { envoy, minutes } => scale::ScaleBenchmark::Soak(soak::SoakOptions {
             envoy,
             duration: Duration::from_secs(60 * minutes),

@@ -10,7 +10,7 @@
 //! - [`large`]: what the Pods of a large zone cost real sidecars and a real ingress
 //! - [`soak`]: whether memory and disk level off under a month's changes
 //! - [`traffic`]: the cost of collecting call statistics, and how exact and up to date they are
-//! - [`calls`]: what a call from zone to zone costs, with real Envoys
+//! - [`calls`]: what a call from zone to zone costs, with real Envoys; [`module`]: what Ursa's module for Envoy costs
 //! - [`balancing`]: load balancers beside each other, with slow and failing instances
 //! - [`clouds`]: the effect of network latency between nodes and zones
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
@@ -24,6 +24,7 @@
 //! The simulated clients use CPU on the same machine. The reports show how much.
 pub mod balancing;
 pub mod bootstrap;
+mod callgrind;
 pub mod calls;
 pub mod clouds;
 pub mod cost;
@@ -35,6 +36,7 @@ pub mod growth;
 pub mod grpc;
 pub mod large;
 pub mod migrate;
+pub mod module;
 pub mod process;
 pub mod proxies;
 pub mod references;
@@ -49,9 +51,10 @@ pub mod watchers;
 pub mod zone;
 pub mod zones;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use ursa_harness::clouds::TestMeshPaths;
 use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::report::ScenarioReport;
 
@@ -89,6 +92,8 @@ pub enum ScaleBenchmark {
     Traffic(traffic::TrafficBenchOptions),
     /// The cost of a cross-zone call ([`calls`]).
     Calls(calls::CallBenchOptions),
+    /// The costs of the module for Envoy ([`module`]).
+    Module(module::ModuleBenchOptions),
     /// Load balancers with slow and failing instances ([`balancing`]).
     Balancing(balancing::BalancingBenchOptions),
     /// The effect of network latency between nodes and zones ([`clouds`]).
@@ -114,6 +119,7 @@ impl ScaleBenchmark {
             Self::Soak(_) => "scale-soak",
             Self::Traffic(_) => "scale-traffic",
             Self::Calls(_) => "scale-calls",
+            Self::Module(_) => "scale-module",
             Self::Balancing(_) => "scale-balancing",
             Self::Clouds(_) => "scale-clouds",
             Self::Rollouts(_) => "scale-rollouts",
@@ -131,7 +137,7 @@ impl ScaleBenchmark {
             Self::Growth(_) => growth::LARGE,
             Self::Storm(options) => options.rate,
             Self::Cost(options) => 2 * options.proxies,
-            Self::Start(_) | Self::Calls(_) | Self::Clouds(_) | Self::Rollouts(_) | Self::Migrate => 1,
+            Self::Start(_) | Self::Calls(_) | Self::Module(_) | Self::Clouds(_) | Self::Rollouts(_) | Self::Migrate => 1,
             Self::Balancing(_) => balancing::CONNECTIONS,
             Self::Large(_) => large::CONNECTIONS,
             Self::Soak(_) => soak::CONNECTIONS,
@@ -162,6 +168,7 @@ pub async fn run(part: &ScaleBenchmark, places: &ScaleBenchPaths) -> anyhow::Res
         ScaleBenchmark::Large(options) => Box::pin(large::run(options, &places.bin, &data, &mut report)).await,
         ScaleBenchmark::Soak(options) => Box::pin(soak::run(options, &places.bin, &data, &mut report)).await,
         ScaleBenchmark::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
+        ScaleBenchmark::Module(options) => module::run(options, &places.bin, &data, &mut report).await,
         ScaleBenchmark::Balancing(options) => balancing::run(options, &places.bin, &data, &mut report).await,
         ScaleBenchmark::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
         ScaleBenchmark::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
@@ -182,6 +189,13 @@ pub async fn run(part: &ScaleBenchmark, places: &ScaleBenchPaths) -> anyhow::Res
         println!("logs and data are in {}", data.display());
     }
     Ok(failed == 0)
+}
+
+/// Creates the data folder of a mesh, and returns the mesh's absolute paths.
+fn mesh_paths(bin: &Path, envoy: &Path, data: &Path) -> std::io::Result<TestMeshPaths> {
+    std::fs::create_dir(data)?;
+    let (bin, envoy, data) = (bin.canonicalize()?, envoy.canonicalize()?, data.canonicalize()?);
+    Ok(TestMeshPaths { bin, envoy, data })
 }
 
 /// Runs `measure` on a new thread with its own runtime. Unlike the main thread, the new thread may switch to another network namespace.

@@ -9,7 +9,6 @@ mod testbed;
 
 use std::path::{Path, PathBuf};
 
-use ursa_harness::clouds::TestMeshPaths;
 use ursa_harness::report::ScenarioReport;
 
 pub use self::scenarios::BalancingScenario;
@@ -36,12 +35,7 @@ pub struct BalancingBenchOptions {
 /// # Errors
 /// If a program does not start, or the first calls fail.
 pub async fn run(options: &BalancingBenchOptions, bin: &Path, data: &Path, report: &mut ScenarioReport) -> anyhow::Result<()> {
-    let paths = |name: String| {
-        let data = data.canonicalize()?.join(name);
-        std::fs::create_dir(&data)?;
-        let (bin, envoy) = (bin.canonicalize()?, options.envoy.canonicalize()?);
-        anyhow::Ok(TestMeshPaths { bin, envoy, data })
-    };
+    let paths = |name: String| super::mesh_paths(bin, &options.envoy, &data.join(name));
     let (counted, timed): (Vec<_>, Vec<_>) = options.scenarios.iter().partition(|one| **one == BalancingScenario::Instructions);
     let layouts = options
         .zones
