@@ -44,7 +44,11 @@ func (s script) context() (context.Context, context.CancelFunc) {
 func serveHTTP(listener net.Listener) error {
 	return http.Serve(listener, http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
 		s, control := parse(request.URL.RawQuery), http.NewResponseController(response)
-		if s.number("early") == 1 {
+		if s.number("readsOn") == 1 {
+			control.EnableFullDuplex()
+			defer s.receive(request.Body)
+			defer control.Flush()
+		} else if s.number("early") == 1 {
 			s.report("unread")
 		} else {
 			s.receive(request.Body)

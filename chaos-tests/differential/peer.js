@@ -67,8 +67,11 @@ async function call(url, script) {
 async function serve(request, response) {
   const script = new Script(request.url ?? '');
   const [breakAt, framing, { socket }] = [script.get('breakAt'), script.fields.get('framing'), request];
-  const received = script.get('early') === 1 ? 'unread' : await script.digest(request, 'serverRead').catch(() => 'error');
-  writeSync(1, `${script.fields.get('id')} ${received}\n`);
+  const report = (/** @type {string} */ received) => writeSync(1, `${script.fields.get('id')} ${received}\n`);
+  const receive = () => script.digest(request, 'serverRead').then(report, () => report('error'));
+  if (script.get('readsOn') === 1) receive();
+  else if (script.get('early') === 1) report('unread');
+  else await receive();
   await sleep(Math.max(script.get('delay'), 0));
   response.statusCode = script.get('status');
   if (framing === 'length') response.setHeader('content-length', script.get('down'));

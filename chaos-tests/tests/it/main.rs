@@ -42,3 +42,11 @@ fn address() -> std::net::Ipv4Addr {
 fn programs(names: &[&str]) -> Option<&'static std::path::Path> {
     ursa_test_kit::programs::beside(env!("CARGO_BIN_EXE_chaos"), names)
 }
+
+/// Returns the processes whose command line has this option, with a value that begins with `start`.
+fn processes_with(option: &str, start: &std::path::Path) -> Vec<nix::unistd::Pid> {
+    let wanted = format!("{option}\0{}", start.display());
+    let all = std::fs::read_dir("/proc").unwrap().flatten();
+    let ours = all.filter(|process| std::fs::read_to_string(process.path().join("cmdline")).is_ok_and(|line| line.contains(&wanted)));
+    Vec::from_iter(ours.filter_map(|process| Some(nix::unistd::Pid::from_raw(process.file_name().to_str()?.parse().ok()?))))
+}

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use ursa_harness::builder::{MeshBuilder, TestMeshPaths, TokenIssuer, port};
 use ursa_harness::client::{HttpTarget, TestHttpClient};
 use ursa_harness::clouds::proxies::{identity, resource};
+use ursa_harness::envoy_admin::EnvoyAdmin;
 use ursa_harness::mesh::programs::path_of;
 use ursa_harness::processes::{ProcessFleet, ProcessSpec};
 use ursa_runtime::hot_restart::{self, HotRestartOutcome};
@@ -278,18 +279,36 @@ async fn stored_config_goes_with_a_revoked_token_a_failing_disk_and_the_setting(
     assert!(!mesh.file("orders").exists());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_config_that_names_the_module_starts_a_proxy_without_it() {
+    let Some(mesh) = Mesh::start(&SIDECARS, "24h").await else { return };
+    mesh.allow(&["shop"]).await;
+    mesh.end("east", Signal::SIGKILL).await;
+    let names_module = async |name: &str| {
+        let dump = EnvoyAdmin::in_work_dir(&mesh.dir.path().join(name)).config_dump().await;
+        dump.unwrap().to_string().contains("ursa.module")
+    };
+    // First only the server lacks the module, and then the caller too.
+    for name in ["orders", "shop"] {
+        assert!(names_module(name).await);
+        mesh.end(name, Signal::SIGKILL).await;
+        mesh.start_sidecar(name, &["--envoy-module=false"]);
+        mesh.ready(name).await;
+        assert!(mesh.log(name).contains(STARTS_FROM_FILE) && !names_module(name).await);
+        assert_eq!((can_call("shop").await, can_call("former").await), (true, false));
+    }
+    mesh.start_zone().await;
+    mesh.allow(&["former"]).await;
+    wait::until("the new rule", async || can_call("former").await && !can_call("shop").await).await;
+    assert!(!names_module("orders").await && names_module("former").await);
+}
+
 mod nightly {
     use super::*;
 
     /// Returns the Envoys of a sidecar.
     fn envoys(mesh: &Mesh, name: &str) -> Vec<Pid> {
-        let wanted = format!("--config-path\0{}/", mesh.dir.path().join(name).display());
-        let is_ours =
-            |process: &std::fs::DirEntry| std::fs::read_to_string(process.path().join("cmdline")).is_ok_and(|line| line.contains(&wanted));
-        let ours = std::fs::read_dir("/proc").unwrap().flatten().filter(is_ours);
-        ours.filter_map(|process| process.file_name().to_str()?.parse().ok())
-            .map(Pid::from_raw)
-            .collect()
+        crate::processes_with("--config-path", &mesh.dir.path().join(name).join(""))
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

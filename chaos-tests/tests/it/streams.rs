@@ -96,14 +96,24 @@ impl Bed {
 
     /// Plans and applies a change. The plan and the streams must agree that it closes the backend's ports `closed`.
     async fn change(&mut self, changes: &Value, closed: &[u16]) {
+        self.expect_plan(changes, closed, &[]).await;
+        self.apply(changes, closed).await;
+    }
+
+    /// Asserts the ports at which a plan closes all connections, and those at which it closes only some callers'.
+    async fn expect_plan(&self, changes: &Value, all: &[u16], of_single_callers: &[u16]) {
         let plan = self.post("plan=true", changes).await["plan"].take();
         let groups = items(&plan, "zones").iter().flat_map(|zone| items(zone, "groups"));
         let planned = groups
             .flat_map(|group| group["closes"].as_array().unwrap())
-            .map(|closes| closes["port"].as_u64().unwrap());
-        let wanted: BTreeSet<u64> = closed.iter().copied().map(u64::from).collect();
-        let planned = planned.filter(|port| *port != policies::METRICS_PORT);
+            .map(|closes| (closes["port"].as_u64().unwrap(), closes["sparesOtherCallers"] == true));
+        let wanted = |ports: &[u16], spares: bool| Vec::from_iter(ports.iter().map(|port| (u64::from(*port), spares)));
+        let wanted = BTreeSet::from_iter([wanted(all, false), wanted(of_single_callers, true)].concat());
+        let planned = planned.filter(|(port, _)| *port != policies::METRICS_PORT);
         assert_eq!(planned.collect::<BTreeSet<_>>(), wanted, "{changes}\n{plan}");
+    }
+
+    async fn apply(&mut self, changes: &Value, closed: &[u16]) {
         self.post("wait=55s", changes).await;
         self.expect_closed(closed, &changes.to_string()).await;
     }
@@ -152,7 +162,9 @@ async fn every_kind_of_policy_comes_and_goes(bed: &mut Bed) {
             (put(policy), &closed[..]),
             (delete(policy), if is_denial { &[][..] } else { closed }),
         ] {
-            bed.change(&changes, closed).await;
+            let (all, of_single_callers) = if is_denial { (&[][..], closed) } else { (closed, &[][..]) };
+            bed.expect_plan(&changes, all, of_single_callers).await;
+            bed.apply(&changes, closed).await;
             if !closed.is_empty() {
                 bed.reopen().await;
             }
@@ -227,9 +239,13 @@ async fn callers_come_and_go(bed: &mut Bed) {
     let (one, two) = (policies::allow("more", &["a"]), policies::allow("more", &["a", "b"]));
     bed.change(&put(&one), &[]).await;
     bed.change_without_zone(&put(&two), &[]).await;
-    // Envoy cannot tell the connections of a port apart by caller.
-    bed.change(&put(&one), &[WEBSOCKET, GRPC, TCP]).await;
-    bed.reopen().await;
+    bed.expect_plan(&put(&one), &[], &[WEBSOCKET, GRPC, TCP]).await;
+    bed.apply(&put(&one), &[]).await;
+    let mut by_name = policies::permission("name", json!({"deny": [{"sni": {"type": "Exact", "value": "other"}}]}));
+    by_name["spec"]["targetRef"]["sectionName"] = json!("grpc");
+    bed.expect_plan(&put(&by_name), &[], &[GRPC]).await;
+    bed.apply(&put(&by_name), &[]).await;
+    bed.change(&delete(&by_name), &[]).await;
     let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
     let denial = policies::permission("shut", json!({"deny": everybody}));
     bed.change_without_zone(&put(&denial), &[WEBSOCKET, GRPC, TCP]).await;

@@ -1,6 +1,6 @@
 //! Compares a scripted call through the mesh with the direct one.
 //!
-//! Invariant: no row of the manual excuses a success with other bytes than the other side has sent.
+//! Invariant: no row of the manual excuses a success with other bytes than the other side has sent, or with a cut upload.
 use super::calls::{Ending, digest};
 use super::manual::Manual;
 use super::programs::{Client, Protocol, Server};
@@ -11,8 +11,6 @@ use super::testbed::Route;
 const MANY_CANCELLATIONS: usize = 200;
 /// The concurrent streams of one connection to a gateway. Further calls wait in the client.
 const GATEWAY_STREAMS: usize = 100;
-/// The size of a body that fills no socket.
-const SMALL_BODY: usize = 16_000;
 
 /// The results of one call at its client and at its server.
 #[derive(Clone, Debug)]
@@ -49,6 +47,9 @@ pub(super) fn compare(
     {
         return Comparison::Wrong(format!("the server took {other} for the whole request"));
     }
+    if promises_upload(script, &meshed.ending) && !meshed.received.contains(&sent()) {
+        return Comparison::Wrong("a success, but the server has lost the upload".into());
+    }
     if has_other_bytes(round, script, &direct.ending, &meshed.ending) {
         return Comparison::OtherBytes;
     }
@@ -61,11 +62,9 @@ pub(super) fn compare(
     }
 }
 
-/// Whether a call meets the manual's first open fault: its broken response looks complete, because a proxy turns a reset into an orderly close.
-/// No setting of Envoy 1.40 changes that for HTTP.
-/// Source: Envoy, `CodecClient::onEvent` in `source/common/http/codec_client.cc`, and `ConnectionManagerImpl::doEndStream`.
-pub(super) fn is_open_fault(round: &Round, script: &Script, is_relayed: bool) -> bool {
-    hides_break(round, script) || (is_relayed && round.server == Server::GoTcp && script.reset)
+/// Whether the client has seen the success of a server that reads on. The server must then get the whole upload.
+pub(super) fn promises_upload(script: &Script, ending: &Ending) -> bool {
+    script.reads_on && matches!(ending, Ending::Response { status, .. } if *status == script.status)
 }
 
 fn has_other_bytes(round: &Round, script: &Script, direct: &Ending, meshed: &Ending) -> bool {
@@ -115,7 +114,7 @@ fn differences(round: &Round, script: &Script, direct: &CallRecord, meshed: &Cal
         (Ending::Error(_), Ending::Response { .. }) => all.push("the client reports no error".into()),
         (Ending::Response { trailer, .. }, Ending::Response { trailer: other, .. }) => {
             all.extend((trailer != other).then(|| format!("trailer {other:?}")));
-            all.extend((direct.received.first() != meshed.received.first()).then(|| "another request".into()));
+            all.extend((!script.reads_on && direct.received.first() != meshed.received.first()).then(|| "another request".into()));
         }
     }
     all
@@ -140,21 +139,12 @@ fn rows(round: &Round, script: &Script, route: Route) -> impl Iterator<Item = &'
             is_http && script.break_at.is_some(),
         ),
         (
-            "the application answers during an upload, and closes without reading the rest",
-            is_http && script.early && round.server != Server::Nginx,
-        ),
-        (
-            "a response comes during an upload, and the client reads only after its upload",
-            is_http && script.early && [Client::Python, Client::Java].contains(&round.client),
+            "a refusal comes during an upload, and the client reads only after its upload",
+            is_http && script.early && !script.reads_on && [Client::Python, Client::Java].contains(&round.client),
         ),
         (
             "a gRPC server ends a call before its client does, while a slow reader or a full connection holds its messages in a proxy",
             round.server.protocol() == Protocol::Grpc && script.early,
-        ),
-        // Source: Envoy, `SslSocket::shutdownSsl` in `source/common/tls/ssl_socket.cc`, which never repeats a `close_notify` that would block.
-        (
-            "a TCP peer ends its data while the other still reads slowly",
-            round.server == Server::GoTcp && script.down.max(script.up.unwrap_or_default()) > SMALL_BODY,
         ),
         // Source: <https://github.com/grpc/grpc/issues/19655>.
         (
@@ -244,9 +234,9 @@ mod tests {
             (Script::default(), response(200, 8)),
             (cancelled, response(200, 8)),
             (broken(Framing::Chunks, true), response(200, 5)),
+            (broken(Framing::Close, true), response(200, 5)),
             (broken(Framing::Close, false), response(200, 4)),
         ] {
-            assert!(!is_open_fault(&round(Server::Go), &script, true));
             assert_eq!(judge(&page, script, &response(200, 9), &meshed), Comparison::OtherBytes);
         }
         assert!(matches!(
@@ -257,10 +247,24 @@ mod tests {
     }
 
     #[test]
-    fn known_fault_matches_only_resets_lost_by_http_or_relay() {
-        let reset = broken(Framing::Close, true);
-        assert!(is_open_fault(&round(Server::Go), &reset, false));
-        assert!(is_open_fault(&round(Server::GoTcp), &reset, true));
-        assert!(!is_open_fault(&round(Server::GoTcp), &reset, false));
+    fn early_success_needs_the_whole_upload() {
+        let script = Script {
+            up: Some(7),
+            early: true,
+            reads_on: true,
+            ..Script::default()
+        };
+        let with = |received: &[&str]| CallRecord {
+            received: received.iter().map(ToString::to_string).collect(),
+            ..response(200, 9)
+        };
+        let whole = with(&[&digest(&body(7))]);
+        // A direct client may stop its upload when it has the response.
+        for direct in [&whole, &with(&["error"])] {
+            assert_eq!(judge("", script.clone(), direct, &whole), Comparison::Same);
+            for cut in [with(&["error"]), with(&[])] {
+                assert!(matches!(judge("", script.clone(), direct, &cut), Comparison::Wrong(_)));
+            }
+        }
     }
 }

@@ -79,7 +79,6 @@ struct Tally {
     passed: usize,
     failed: usize,
     calls: usize,
-    open_faults: usize,
     /// The number of calls that each row of the manual has explained.
     explained: BTreeMap<&'static str, usize>,
 }
@@ -137,17 +136,11 @@ pub fn run(options: &DifferentialOptions, seed: u64, bin: &Path) -> anyhow::Resu
             let titles = Vec::from_iter(rounds.iter().map(title));
             println!("{:4} s  step {step}: {}", began.elapsed().as_secs(), titles.join(", "));
             for (round, records) in rounds.iter().zip(records) {
-                judge_round(&testbed, &manual, round, &records, &mut tally);
+                judge_round(&manual, round, &records, &mut tally);
             }
         }
         for (row, count) in &tally.explained {
             println!("{count} calls differ as the manual says: {row}");
-        }
-        if tally.open_faults > 0 {
-            println!(
-                "{} calls have met the OPEN FAULT: a broken response looks complete",
-                tally.open_faults
-            );
         }
         if tally.failed > 0 {
             println!("Repeat a step with: make test-differential SEED={seed} FROM=STEP STEPS=1");
@@ -243,11 +236,23 @@ async fn run_round(testbed: &Testbed, clients: &Clients, round: &Round) -> anyho
         try_join_all(round.scripts.iter().enumerate().map(call)).await
     };
     let endings = try_join_all(Route::all_to(round.server).iter().map(on_route)).await?;
-    let report = if round.server.reports() {
-        std::fs::read_to_string(report_file)?
-    } else {
-        String::new()
+    // A server that reads on reports after its response. The judge fails a call whose report never comes.
+    let meshed = endings.iter().skip(1).flat_map(|calls| calls.iter().zip(&round.scripts));
+    let late = Vec::from_iter(meshed.filter_map(|((ending, id), script)| judge::promises_upload(script, ending).then(|| format!("{id} "))));
+    let read_report = || match round.server.reports() {
+        true => std::fs::read_to_string(&report_file),
+        false => Ok(String::new()),
     };
+    let is_complete = async || {
+        let report = read_report()?;
+        anyhow::ensure!(
+            late.iter().all(|id| report.lines().any(|line| line.starts_with(id))),
+            "a report is missing"
+        );
+        Ok(())
+    };
+    let _ = until("the server has read on", is_complete).await;
+    let report = read_report()?;
     let (mut received, own) = (HashMap::<&str, Vec<String>>::new(), format!("{}.", round.number));
     for (id, what) in report
         .lines()
@@ -263,14 +268,13 @@ async fn run_round(testbed: &Testbed, clients: &Clients, round: &Round) -> anyho
     Ok(endings.into_iter().map(|calls| calls.into_iter().map(record).collect()).collect())
 }
 
-fn judge_round(testbed: &Testbed, manual: &Manual, round: &Round, records: &[Vec<CallRecord>], tally: &mut Tally) {
+fn judge_round(manual: &Manual, round: &Round, records: &[Vec<CallRecord>], tally: &mut Tally) {
     for (route, meshed) in Route::all_to(round.server).iter().zip(records).skip(1) {
         let mut wrong = Vec::new();
         for (script, (direct, meshed)) in round.scripts.iter().zip(records[0].iter().zip(meshed)) {
             tally.calls += 1;
             let describe = |what: &str| format!("\n  {what}\n    {}\n    direct: {direct:?}\n    meshed: {meshed:?}", script.query());
             match judge::compare(manual, round, script, *route, direct, meshed) {
-                Comparison::OtherBytes if judge::is_open_fault(round, script, testbed.is_relayed(*route)) => tally.open_faults += 1,
                 Comparison::Same => {}
                 Comparison::Explained(row) => *tally.explained.entry(row).or_default() += 1,
                 Comparison::OtherBytes => wrong.push(describe("a success with other bytes than the server sent")),

@@ -44,6 +44,8 @@ pub(super) struct Script {
     pub client_read: Option<Pause>,
     /// Whether the server answers without reading the request. A TCP server half-closes, and then reads.
     pub early: bool,
+    /// Whether an early HTTP response is a success, after which the server reads the request.
+    pub reads_on: bool,
     pub server_read: Option<Pause>,
     /// The milliseconds before the response.
     pub delay: u64,
@@ -77,6 +79,7 @@ impl Script {
             ("close", self.close),
             ("http10", self.http_1_0),
             ("early", self.early),
+            ("readsOn", self.reads_on),
             ("trailer", self.trailer),
             ("reset", self.reset),
         ];
@@ -111,7 +114,13 @@ impl Script {
             self.status = if protocol == Protocol::Grpc && self.status != 200 { 9 } else { 0 };
             self.framing = Framing::Length;
         }
-        if self.early && protocol == Protocol::Http {
+        self.reads_on &= self.early && matches!(server, Server::Node | Server::Go);
+        if self.reads_on {
+            // Go ends its chunks only when the handler returns.
+            let has_chunks = server == Server::Node && self.framing != Framing::Length;
+            self.framing = if has_chunks { Framing::Chunks } else { Framing::Length };
+            (self.status, self.down) = (202, self.down.min(KB));
+        } else if self.early && protocol == Protocol::Http {
             (self.status, self.down, self.client_write) = (401, self.down.min(KB), None);
         }
         if self.early || [Protocol::Grpc, Protocol::Redis].contains(&protocol) {
@@ -162,6 +171,7 @@ impl Round {
                 http_1_0: rng.random_bool(http_1_0 / 2.0),
                 cancel: cancel.then(|| rng.random_range(100..800)),
                 early: rng.random_bool(early / 2.0),
+                reads_on: rng.random_bool(0.5),
                 delay: if is_slow {
                     rng.random_range(longest_delay / 2..=longest_delay)
                 } else {

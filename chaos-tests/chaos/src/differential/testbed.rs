@@ -62,7 +62,6 @@ impl Endpoint {
 pub(super) struct Testbed {
     _servers: Vec<Child>,
     pub clouds: TestMesh,
-    is_hidden: bool,
 }
 
 impl Testbed {
@@ -99,16 +98,7 @@ impl Testbed {
         ] {
             clouds.start_sidecar(zone, (workload, workload), ip, networking).await?;
         }
-        Ok(Self {
-            _servers: servers,
-            clouds,
-            is_hidden,
-        })
-    }
-
-    /// Whether a route passes a relay. Its Envoy and its `zone-ingress` share a Unix socket, which has no reset.
-    pub(super) fn is_relayed(&self, route: Route) -> bool {
-        self.is_hidden && route == Route::TwoZones
+        Ok(Self { _servers: servers, clouds })
     }
 
     pub(super) fn endpoint(&self, route: Route, server: Server) -> Endpoint {

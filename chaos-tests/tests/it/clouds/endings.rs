@@ -1,6 +1,7 @@
 //! Tests both sides of the defaults that `zone-cp/envoy/src/encode/defaults.rs` decides: one call ends no other, and strangers meet limits.
 //! `chaos differential` compares ordinary calls.
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -30,6 +31,9 @@ const END_HEADERS: u8 = 4;
 /// The headers of `POST http://a/`. Source: RFC 7541, appendix A.
 const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
 
+/// The bytes of the uploads that the application has answered with a success.
+static ACCEPTED_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// Serves HTTP/1.1. It answers before it reads a body, and a login belongs to its connection. `/endless` never ends.
 async fn serve(stream: TcpStream) -> std::io::Result<()> {
     let (mut stream, mut is_logged_in) = (BufReader::new(stream), false);
@@ -50,7 +54,10 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
             .write_all(format!("HTTP/1.1 {status} -\r\ncontent-length: 2\r\n\r\nno").as_bytes())
             .await?;
         if head.starts_with("POST") {
-            return tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop);
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let count = tokio::io::copy(&mut stream.take(length.unwrap_or(u64::MAX)), &mut tokio::io::sink()).await?;
+            ACCEPTED_BYTES.fetch_add(if is_logged_in { count } else { 0 }, Ordering::Relaxed);
+            return Ok(());
         }
     }
 }
@@ -207,14 +214,16 @@ async fn uploading_client_reads_an_early_response(clouds: &TestMesh) {
             assert_eq!(status(clouds, address, request.as_bytes()).await, "401", "{address:?}");
         }
     }
-    // The client must not take a discarded upload for a success.
+    // The upload behind an early success arrives whole.
     let accepted = format!(
         "{head}authorization: NTLM secret\r\ncontent-length: {}\r\n\r\n{}",
         8 * size,
         "a".repeat(8 * size)
     );
     for address in [SHOP, INBOUND, GATEWAY] {
-        assert_ne!(status(clouds, address, accepted.as_bytes()).await, "200", "{address:?}");
+        assert_eq!(status(clouds, address, accepted.as_bytes()).await, "200", "{address:?}");
+        let arrived = wait::for_state("the upload", async || ACCEPTED_BYTES.swap(0, Ordering::Relaxed), |count| *count > 0).await;
+        assert_eq!(arrived, 8 * size as u64, "{address:?}");
     }
     // An upload that pauses, or that never ends, holds the response back only for a time.
     let endless = format!("{head}content-length: {}\r\n\r\n", u64::MAX / 4);

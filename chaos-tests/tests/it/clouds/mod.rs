@@ -5,6 +5,7 @@ mod control_plane;
 mod endings;
 mod health;
 mod hidden;
+mod lost_end;
 mod options;
 mod overload;
 mod recovery;

@@ -144,10 +144,13 @@ async fn open(clouds: &TestMesh, instances: &[Instance], mut all: Vec<(Instance,
     all
 }
 
-/// Asserts that exactly the streams to the ports `closed` end.
-async fn expect_closed(clouds: &TestMesh, all: &[(Instance, LongLivedStreams)], closed: &[u16], cause: &str) {
+/// Asserts that exactly the streams of these workloads end.
+async fn expect_closed(clouds: &TestMesh, all: &[(Instance, LongLivedStreams)], workloads: &[&str], cause: &str) {
     settle(clouds).await;
-    for (instance, streams) in all {
+    let (losers, others): (Vec<_>, Vec<_>) = all.iter().partition(|(instance, _)| workloads.contains(&instance.workload));
+    // The others come last, when the drain time is over.
+    for (instance, streams) in losers.into_iter().chain(others) {
+        let closed: &[u16] = if workloads.contains(&instance.workload) { &ALL_PORTS } else { &[] };
         let (what, ended) = (format!("{cause}: the streams of {instance:?}"), async || streams.closed().await);
         let ended = wait::for_state(&what, ended, |ended| closed.iter().all(|port| ended.contains(port))).await;
         assert_eq!(ended, closed, "{what}");
@@ -163,8 +166,8 @@ async fn expect_outcomes(all: Vec<PeriodicCallsHandle>, succeed: bool) {
     }
 }
 
-/// Denies the caller while everybody holds streams. All streams end, as the command says, and no plain call of the others fails.
-async fn deny_during_streams(clouds: &TestMesh, command: &str, streams: &[(Instance, LongLivedStreams)]) {
+/// Denies the caller while everybody holds streams. Only the streams of `losers` end, and no plain call of the others fails.
+async fn deny_during_streams(clouds: &TestMesh, command: &str, streams: &[(Instance, LongLivedStreams)], losers: &[&str]) {
     let mut plain = Vec::new();
     for instance in ALLOWED {
         plain.extend(
@@ -176,9 +179,18 @@ async fn deny_during_streams(clouds: &TestMesh, command: &str, streams: &[(Insta
     let (_, notes) = ursactl(clouds, command).await;
     // The other proxies have ports too, but nothing has allowed the caller there.
     let places = Vec::from_iter(notes.lines().filter(|line| line.starts_with("  ")));
-    assert_eq!(places, ["  west: backend-1 at 81, 80, 82"], "{notes}");
-    assert!(notes.contains("also the streams and TCP sessions of other callers"), "{notes}");
-    expect_closed(clouds, streams, &ALL_PORTS, command).await;
+    let harms_others = losers.contains(&ALLOWED[0].workload);
+    assert_eq!(
+        places,
+        Vec::from_iter(harms_others.then_some("  west: backend-1 at 81, 80, 82")),
+        "{notes}"
+    );
+    assert_eq!(
+        notes.contains("also the streams and TCP sessions of other callers"),
+        harms_others,
+        "{notes}"
+    );
+    expect_closed(clouds, streams, losers, command).await;
     expect_outcomes(plain, true).await;
 }
 
@@ -251,6 +263,7 @@ async fn revoked_proxy_loses_its_streams_and_its_workload_goes_on() {
     revoked.is_refused(&clouds).await;
     let attempts = revoked.call_steadily(&clouds, &PORTS.map(|port| port.1)).await;
     wait::for_state("its streams end", async || streams[0].1.closed().await, |ended| *ended == ALL_PORTS).await;
+    assert_eq!(streams[1].1.closed().await, [0; 0], "the sibling keeps its streams");
     expect_outcomes(plain, true).await;
 
     for zone in ["east", "west"] {
@@ -274,15 +287,15 @@ async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
     let (mut clouds, _servers) = start(clouds).await;
     let (first, stores) = ([DENIED, ALLOWED].concat(), [&DENIED[..], &[LATE]].concat());
 
-    let streams = open(&clouds, &first, Vec::new()).await;
-    deny_during_streams(&clouds, "deny store backend", &streams).await;
+    let mut streams = open(&clouds, &first, Vec::new()).await;
+    deny_during_streams(&clouds, "deny store backend", &streams, &["store"]).await;
+    streams.retain(|(instance, _)| instance.workload != "store");
 
     // From here on, the denied workload tries all the time.
     let mut attempts = Vec::new();
     for instance in &stores {
         attempts.extend(instance.call_steadily(&clouds, &PORTS.map(|port| port.1)).await);
     }
-    let streams = open(&clouds, &ALLOWED, Vec::new()).await;
     ursactl(&clouds, "apply -f git --set git").await;
     ursactl(&clouds, "apply -f git --set git --prune").await;
     clouds.start_zone("hub", port::KDS, &[]).await.unwrap();
@@ -294,7 +307,14 @@ async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
     clouds.start_zone("west", port::KDS, &[]).await.unwrap();
     expect_closed(&clouds, &streams, &[], "the pipeline runs, a zone joins and a zone restarts").await;
 
+    // From here on, the sidecars lack the module, as those of Kuma do.
+    clouds.proxy_environment.push(("ENVOY_MODULE", "false".into()));
     restart_sidecars(&mut clouds, &[&first[..], &[LATE]].concat()).await;
+    let check = async || clouds.ursactl(&["check"]).await.unwrap().1;
+    wait::for_state("`check` names them", check, |text| {
+        text.contains("without Ursa's module for Envoy: backend-1, ")
+    })
+    .await;
     let streams = open(&clouds, &ALLOWED, Vec::new()).await;
     for instance in &stores {
         instance.is_refused(&clouds).await;
@@ -305,7 +325,7 @@ async fn denied_caller_loses_its_streams_and_never_gets_back_in() {
     expect_closed(&clouds, &streams, &[], "the denial is lifted").await;
 
     let streams = open(&clouds, &stores, streams).await;
-    deny_during_streams(&clouds, "deny store", &streams).await;
+    deny_during_streams(&clouds, "deny store", &streams, &["store", "report"]).await;
     for instance in &stores {
         instance.is_refused(&clouds).await;
     }

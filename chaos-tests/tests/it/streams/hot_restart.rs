@@ -22,13 +22,7 @@ struct Envoys(PathBuf);
 
 impl Envoys {
     fn of(&self, proxy: &str) -> Vec<Pid> {
-        let wanted = format!("--socket-path\0{}", self.0.join(proxy).display());
-        let processes = std::fs::read_dir("/proc").unwrap().flatten();
-        let ours =
-            processes.filter(|process| std::fs::read_to_string(process.path().join("cmdline")).is_ok_and(|line| line.contains(&wanted)));
-        ours.filter_map(|process| process.file_name().to_str()?.parse().ok())
-            .map(Pid::from_raw)
-            .collect()
+        crate::processes_with("--socket-path", &self.0.join(proxy))
     }
 }
 

@@ -125,11 +125,6 @@ pub fn one_of_each_kind(folder: &Path) -> Vec<(Value, Vec<u16>)> {
             deny("http", json!({"path": {"type": "Prefix", "value": "/admin"}})),
             vec![WEBSOCKET],
         ),
-        (
-            "MeshTrafficPermission",
-            deny("grpc", json!({"sni": {"type": "Exact", "value": "other"}})),
-            vec![GRPC],
-        ),
         ("MeshTLS", rules(json!({"mode": "Permissive"})), vec![WEBSOCKET, GRPC, TCP]),
         ("MeshProxyPatch", patch(json!({"listener": of_listener})), vec![GRPC]),
     ];

@@ -105,10 +105,6 @@ impl FixedJudge<'_> {
                 Err(error) => Some(format!("{error:#}")),
                 Ok(all) if all.is_empty() => self.manual.own_row(name, route).map(|_| "its row describes no difference".into()),
                 Ok(all) if all.iter().all(|difference| self.manual.explains(name, route, difference)) => None,
-                Ok(_) if name == streams::RESET && self.testbed.is_relayed(route) => {
-                    self.tally.open_faults += 1;
-                    continue;
-                }
                 Ok(all) => Some(format!("its row must say: {}", all.join("; "))),
             };
             self.tally.check(name, route, wrong);

@@ -33,13 +33,11 @@ const STREAMS: usize = 2_000;
 /// Connections that are opened at once. With more, a busy machine would reach the timeout for connecting.
 const AT_ONCE: usize = 32;
 
-/// The name of the exchange that meets the manual's open fault at a relay.
-pub(super) const RESET: &str = "the server resets a TCP connection";
 /// The name of each way to end a TCP connection, and the command for it that the client sends.
 pub(super) const ENDINGS: [(&str, &str); 3] = [
     ("the client half-closes a TCP connection", "echo"),
     ("the server half-closes a TCP connection", "half-close"),
-    (RESET, "reset"),
+    ("the server resets a TCP connection", "reset"),
 ];
 
 fn status(text: String) -> anyhow::Result<Observations> {
