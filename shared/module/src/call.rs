@@ -3,14 +3,14 @@
 use std::{cell::Cell, rc::Rc};
 
 use crate::{
-    connection::{self, CallRegistration},
+    connection::{self, CallRegistration, Resettable},
     framing::number,
     ports::Admission,
     socket::{ServerState, server_state},
 };
 
 /// The starts of the content types of protocols in which the end of the response ends the request too.
-/// Source: gRPC, `doc/PROTOCOL-HTTP2.md`; <https://connectrpc.com/docs/protocol>.
+/// Source: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>; <https://connectrpc.com/docs/protocol>.
 const DUPLEX_TYPES: [&[u8]; 2] = [b"application/grpc", b"application/connect+"];
 
 /// A request or a response.
@@ -21,7 +21,7 @@ pub enum Message {
 }
 
 /// An HTTP stream of Envoy. After the stream's end, the methods do nothing.
-pub trait EnvoyCall {
+pub trait EnvoyCall: Resettable {
     fn header(&self, of: Message, name: &str) -> Option<Vec<u8>>;
     fn has_header(&self, of: Message, name: &str) -> bool;
     /// Returns the size of the piece of a body that is passing.
@@ -36,7 +36,6 @@ pub trait EnvoyCall {
     fn admission(&self) -> Option<Admission>;
     /// Whether the client has got the start of the response, but not its end.
     fn is_response_unfinished(&self) -> bool;
-    fn reset(&self);
 }
 
 /// What Envoy does with a part of a response.
@@ -77,8 +76,10 @@ impl Call {
 
     pub fn on_request_headers(&self, is_end: bool) {
         self.uploaded.set((!is_end).then_some(0));
-        if let Some(admission) = self.envoy.admission() {
-            self.registration.set(connection::register_call(&self.envoy, admission));
+        if let Some(admission) = self.envoy.admission()
+            && let Some(id) = self.envoy.client_connection()
+        {
+            self.registration.set(connection::register_call(id, self.envoy.clone(), admission));
         }
     }
 
@@ -163,7 +164,7 @@ impl Call {
 mod tests {
     use super::*;
     use crate::{
-        connection::Event,
+        event::Event,
         socket::set_server_state,
         testing::{FakeCall, FakeConnection, SERVER},
     };

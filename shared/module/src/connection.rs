@@ -5,14 +5,13 @@ use std::{
     cell::{OnceCell, RefCell},
     collections::BTreeMap,
     rc::{Rc, Weak},
-    sync::Arc,
     time::Duration,
 };
 
 use crate::{
-    call::EnvoyCall,
     callers::Caller,
     clock,
+    event::{Event, Side, Waker},
     lost_end::{self, Ending, SocketQuery},
     ports::{Admission, PortWatch},
 };
@@ -28,29 +27,10 @@ thread_local! {
     static CLIENTS: RefCell<BTreeMap<u64, Weak<Connection>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The peer that a TCP proxy writes to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
-    Client,
-    Server,
+/// A call that its connection can end.
+pub trait Resettable {
+    fn reset(&self);
 }
-
-/// Why a connection is woken.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
-    Reset,
-    /// The port's callers have changed.
-    Review,
-    /// It is time to look at the socket whose data has ended.
-    Tick(Side),
-}
-
-impl Event {
-    pub const ALL: [Self; 4] = [Self::Reset, Self::Review, Self::Tick(Side::Client), Self::Tick(Side::Server)];
-}
-
-/// Passes an event to a connection's thread, from any thread. It does nothing once the connection is closed.
-pub type Waker = Arc<dyn Fn(Event) + Send + Sync>;
 
 /// A connection that Envoy has accepted. After its close, the methods do nothing.
 pub trait EnvoyConnection {
@@ -88,7 +68,7 @@ impl ConnectionSettings {
 }
 
 /// The running calls of a connection at a port with permissions, by the address of each.
-type Calls = BTreeMap<usize, (Rc<dyn EnvoyCall>, Admission)>;
+type Calls = BTreeMap<usize, (Rc<dyn Resettable>, Admission)>;
 
 /// One connection. Drop it when Envoy closes the connection.
 pub struct Connection {
@@ -199,10 +179,10 @@ pub(crate) fn reset_soon(id: u64) {
 /// Keeps a call in its connection's table until it is dropped.
 pub(crate) struct CallRegistration(Rc<Connection>, usize);
 
-pub(crate) fn register_call(call: &Rc<dyn EnvoyCall>, admission: Admission) -> Option<CallRegistration> {
-    let (connection, key) = (client(call.client_connection()?)?, Rc::as_ptr(call).addr());
+pub(crate) fn register_call(connection: u64, call: Rc<dyn Resettable>, admission: Admission) -> Option<CallRegistration> {
+    let (connection, key) = (client(connection)?, Rc::as_ptr(&call).addr());
     connection.watch(&admission);
-    connection.calls.borrow_mut().insert(key, (call.clone(), admission));
+    connection.calls.borrow_mut().insert(key, (call, admission));
     Some(CallRegistration(connection, key))
 }
 

@@ -23,6 +23,7 @@ pub mod call;
 pub mod callers;
 mod clock;
 pub mod connection;
+pub mod event;
 pub mod framing;
 pub mod lost_end;
 pub mod ports;

@@ -12,7 +12,7 @@ use std::{
 use crate::{
     callers::{Caller, Callers},
     clock,
-    connection::{Event, Waker},
+    event::{Event, Waker},
     lock,
 };
 

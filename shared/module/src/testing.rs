@@ -14,7 +14,8 @@ use std::{
 use crate::{
     call::{EnvoyCall, Message},
     callers::{self, Caller, CallerEntry, IdTest},
-    connection::{Connection, ConnectionSettings, EnvoyConnection, Event, Side, Waker},
+    connection::{Connection, ConnectionSettings, EnvoyConnection, Resettable},
+    event::{Event, Side, Waker},
     lost_end::SocketQuery,
     ports::Admission,
 };
@@ -116,6 +117,9 @@ impl EnvoyCall for FakeCall {
     fn is_response_unfinished(&self) -> bool {
         self.is_unfinished.get()
     }
+}
+
+impl Resettable for FakeCall {
     fn reset(&self) {
         self.is_reset.set(true);
     }

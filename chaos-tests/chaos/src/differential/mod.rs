@@ -238,7 +238,8 @@ async fn run_round(testbed: &Testbed, clients: &Clients, round: &Round) -> anyho
     let endings = try_join_all(Route::all_to(round.server).iter().map(on_route)).await?;
     // A server that reads on reports after its response. The judge fails a call whose report never comes.
     let meshed = endings.iter().skip(1).flat_map(|calls| calls.iter().zip(&round.scripts));
-    let late = Vec::from_iter(meshed.filter_map(|((ending, id), script)| judge::promises_upload(script, ending).then(|| format!("{id} "))));
+    let promised = meshed.filter(|((ending, _), script)| judge::promises_upload(script, ending));
+    let late = Vec::from_iter(promised.map(|((_, id), _)| format!("{id} ")));
     let read_report = || match round.server.reports() {
         true => std::fs::read_to_string(&report_file),
         false => Ok(String::new()),

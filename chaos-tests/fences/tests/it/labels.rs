@@ -11,7 +11,7 @@ const OTHER_NAMES: [&str; 5] = [
     "ursa.io/progress ursa.io/resumed ursa.io/full-set",
     // Metadata in Envoy, and tags in certificates.
     "ursa.io/instance ursa.io/advertised-port ursa.io/cut ursa.io/proxy ursa.io/proxy-only kuma.io/unified-name kuma.io/instance k8s.kuma.io/service-port",
-    "ursa.io/started-from-stored-config ursa.io/stored-config-written",
+    "ursa.io/started-from-stored-config ursa.io/stored-config-written ursa.io/module ursa.io/tunnel-calls-over-tcp",
     // Annotations that only Kuma reads, and the start of a misspelt one.
     "kuma.io/init-first kuma.io/wait-for-dataplane-ready kuma.io/transparent-proxying kuma.io/virtual-probes ursa.io/roll",
 ];

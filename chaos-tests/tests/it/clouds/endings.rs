@@ -221,7 +221,13 @@ async fn uploading_client_reads_an_early_response(clouds: &TestMesh) {
         "a".repeat(8 * size)
     );
     for address in [SHOP, INBOUND, GATEWAY] {
-        assert_eq!(status(clouds, address, accepted.as_bytes()).await, "200", "{address:?}");
+        let (mut stream, mut response) = (connect(clouds, address).await.unwrap(), Vec::new());
+        stream.write_all(accepted.as_bytes()).await.unwrap();
+        while !response.ends_with(b"\r\n\r\nno") {
+            response.push(wait::within("the response", stream.read_u8()).await.unwrap());
+        }
+        drop(stream);
+        assert!(response.starts_with(b"HTTP/1.1 200"), "{address:?}");
         let arrived = wait::for_state("the upload", async || ACCEPTED_BYTES.swap(0, Ordering::Relaxed), |count| *count > 0).await;
         assert_eq!(arrived, 8 * size as u64, "{address:?}");
     }

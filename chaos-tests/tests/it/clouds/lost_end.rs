@@ -88,7 +88,7 @@ async fn start(data: &tempfile::TempDir) -> Option<TestMesh> {
         let ip = Ipv4Addr::new(127, 0, 1, number);
         clouds.start_sidecar("west", (name, name), ip, networking).await.unwrap();
     }
-    wait::for_state("a transfer", async || transfer(&clouds, 2).await, Result::is_ok).await;
+    wait::until("a transfer", async || transfer(&clouds, 2).await).await;
     Some(clouds)
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use ursa_module::{
     call::{Call, EnvoyCall, Message, Verdict},
+    connection::Resettable,
     ports::Admission,
 };
 
@@ -85,7 +86,9 @@ impl EnvoyCall for Stream {
             .inspect(|envoy| unsafe { http_get_timing_info(*envoy, &raw mut timing) });
         timing.is_taken[FIRST_BYTE_SENT] && !timing.is_taken[LAST_BYTE_SENT]
     }
+}
 
+impl Resettable for Stream {
     fn reset(&self) {
         // SAFETY: the filter is alive. Envoy completes the stream within this call, but destroys the filter later.
         let reset = |envoy: &Envoy| unsafe { http_filter_reset_stream(*envoy, LOCAL_RESET, Buffer::of(b"ursa_module")) };

@@ -9,7 +9,8 @@ use std::{
 
 use ursa_module::{
     callers::Caller,
-    connection::{Connection, ConnectionSettings, EnvoyConnection, Event, Side, Waker},
+    connection::{Connection, ConnectionSettings, EnvoyConnection},
+    event::{Event, Side, Waker},
     lock,
     lost_end::SocketQuery,
 };

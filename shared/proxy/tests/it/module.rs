@@ -135,7 +135,7 @@ fn faulty_library(folder: &Path) -> Vec<u8> {
         let (source, start) = (std::fs::read_to_string(&path).unwrap(), format!(r"fn {function}\(.*\{{"));
         let faulty = Regex::new(&start)
             .unwrap()
-            .replace(&source, format!(r#"$0 assert!(!({condition}), "injected");"#));
+            .replace(&source, format!(r#"$0 assert!(!({condition}), "planted fault");"#));
         assert_ne!(faulty, source, "{function}");
         std::fs::write(&path, faulty.as_ref()).unwrap();
     }
@@ -190,7 +190,7 @@ async fn panic_ends_only_its_call() {
         let failed = answer(path).await;
         assert!(failed.is_empty() || failed.starts_with("HTTP/1.1 503"), "{failed}");
         let printed = std::fs::read_to_string(&log).unwrap();
-        assert_eq!(printed.matches("injected").count(), count, "{printed}");
+        assert_eq!(printed.matches("planted fault").count(), count, "{printed}");
         assert!(answer("/").await.ends_with(BODY));
     }
     application.release();

@@ -131,6 +131,6 @@ fn entry(is_allowed: bool, entry: &PermissionMatch) -> CallerEntry {
         id: id.into(),
         workload: entry.workload.as_deref().map(subject::containing).unwrap_or_default(),
         sni: entry.sni.as_ref().map(|sni| sni.value.clone()).unwrap_or_default(),
-        request: entry.names_requests().then(|| entry.requests()).unwrap_or_default(),
+        request: if entry.names_requests() { entry.requests() } else { String::new() },
     }
 }
