@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How an entry compares a SPIFFE ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IdTest {
     Exact,
     Prefix,
@@ -17,7 +17,7 @@ pub enum IdTest {
 const TESTS: [(IdTest, &str); 3] = [(IdTest::Exact, "exact"), (IdTest::Prefix, "prefix"), (IdTest::Path, "path")];
 
 /// One entry of a permission. An empty `workload`, `sni` or `request` matches all.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallerEntry {
     pub is_allowed: bool,
     pub test: IdTest,
@@ -93,6 +93,18 @@ impl Callers {
         Some(callers)
     }
 
+    /// Whether any caller may have fewer rights in `next`. It compares each entry by itself.
+    pub(crate) fn may_be_narrowed_by(&self, next: &Self) -> bool {
+        !(self.entries(true).is_subset(&next.entries(true))
+            && next.entries(false).is_subset(&self.entries(false))
+            && next.revoked.is_subset(&self.revoked))
+    }
+
+    fn entries(&self, is_allowed: bool) -> BTreeSet<&CallerEntry> {
+        let all = self.by_id.values().flatten().chain(&self.others);
+        BTreeSet::from_iter(all.filter(|entry| entry.is_allowed == is_allowed))
+    }
+
     pub(crate) fn rights(&self, caller: &Caller) -> Rights<'_> {
         let (subject, sni, mut rights) = (escape(&caller.subject), escape(&caller.sni), Rights::default());
         let nearest = self.revoked.range::<String, _>(..=&subject).next_back();
@@ -148,6 +160,17 @@ mod tests {
 
     fn callers(entries: &str) -> Callers {
         Callers::parse(&callers_text("web", entries)).unwrap()
+    }
+
+    #[test]
+    fn only_a_lost_allow_or_a_new_denial_or_revocation_may_narrow() {
+        let before = callers("+a/x +b/* -b/y !1");
+        for next in ["+b/* +a/x -b/y !1", "+a/x +a/z +b/*"] {
+            assert!(!before.may_be_narrowed_by(&callers(next)), "{next}");
+        }
+        for next in ["+b/* -b/y !1", "+a/x -b/y !1", "+a/x +b/* -b/z", "+a/x +b/* !2"] {
+            assert!(before.may_be_narrowed_by(&callers(next)), "{next}");
+        }
     }
 
     #[test]

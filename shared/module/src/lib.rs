@@ -35,6 +35,8 @@ pub const NAME: &str = "ursa";
 pub const EXTENSION: &str = "ursa.module";
 /// The variable of Envoy's environment with the milliseconds for which a denied caller keeps its open calls.
 pub const GRACE_VARIABLE: &str = "URSA_MODULE_GRACE_MS";
+/// The variable with the path of a file that the module fills when a caller may have lost a permission.
+pub const LOSS_VARIABLE: &str = "URSA_MODULE_LOSS_FILE";
 
 /// Prepares the module when Envoy loads it.
 ///
@@ -43,6 +45,9 @@ pub const GRACE_VARIABLE: &str = "URSA_MODULE_GRACE_MS";
 pub fn start(descriptors: &'static dyn lost_end::Descriptors) -> io::Result<()> {
     let grace = std::env::var_os(GRACE_VARIABLE).and_then(|text| text.to_str()?.parse().ok());
     ports::GRACE.get_or_init(|| Duration::from_millis(grace.unwrap_or(0)));
+    if let Some(file) = std::env::var_os(LOSS_VARIABLE) {
+        ports::LOSS_FILE.get_or_init(|| file);
+    }
     lost_end::DESCRIPTORS.get_or_init(|| descriptors);
     clock::start()
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
@@ -17,6 +18,7 @@ use crate::{
 };
 
 pub(crate) static GRACE: OnceLock<Duration> = OnceLock::new();
+pub(crate) static LOSS_FILE: OnceLock<OsString> = OnceLock::new();
 static PORTS: Mutex<BTreeMap<String, Weak<Port>>> = Mutex::new(BTreeMap::new());
 
 struct Version {
@@ -59,6 +61,10 @@ impl Admission {
         let newest = lock(&port.0).newest.clone();
         if newest.callers == callers {
             return Some(Self { port, version: newest });
+        }
+        if let Some(file) = LOSS_FILE.get().filter(|_| newest.callers.may_be_narrowed_by(&callers)) {
+            // The file is in memory, and has room for this byte.
+            let _written = std::fs::write(file, "1");
         }
         let number = newest.number + 1;
         let version = Arc::new(Version { number, callers });

@@ -29,6 +29,7 @@ use ursa_runtime::{Backoff, CancellationToken, TaskGroup, heartbeat};
 use crate::admin::EnvoyAdminClient;
 use crate::config::DrainConfig;
 use crate::drain::{DrainDecision, DrainWatch};
+use crate::envoy::module::LossFlag;
 use crate::envoy::{self, HotRestartEpoch, leftover};
 
 mod dns_table;
@@ -213,7 +214,13 @@ impl HotRestart {
     }
 
     /// Serves requests for hot restarts until one succeeds. Returns the channel to the successor.
-    pub(crate) async fn serve(&self, admin: &EnvoyAdminClient, work_dir: &Path, tasks: &TaskGroup) -> Result<UnixStream, Error> {
+    pub(crate) async fn serve(
+        &self,
+        admin: &EnvoyAdminClient,
+        loss_flag: &LossFlag,
+        work_dir: &Path,
+        tasks: &TaskGroup,
+    ) -> Result<UnixStream, Error> {
         let listener = self.sockets.unix(&work_dir.join(SOCKET)).map_err(Error::Listen)?;
         self.sockets.close_unused();
         let requests = async {
@@ -234,7 +241,7 @@ impl HotRestart {
         tokio::select! {
             biased;
             ended = requests => ended,
-            never = self.guard_predecessors(admin) => match never {},
+            never = self.guard_predecessors(admin, loss_flag) => match never {},
         }
     }
 
@@ -315,11 +322,11 @@ impl HotRestart {
         Ok(descriptors)
     }
 
-    /// Ends the older processes when this Envoy begins to close connections. Theirs may have lost a permission too.
-    async fn guard_predecessors(&self, admin: &EnvoyAdminClient) -> Infallible {
+    /// Ends the older processes when this Envoy begins to close connections, or a caller may have lost a permission. They cannot know that.
+    async fn guard_predecessors(&self, admin: &EnvoyAdminClient, loss_flag: &LossFlag) -> Infallible {
         let mut ticker = heartbeat::every(PERIOD, &CancellationToken::new());
         while self.predecessors.lock().iter().any(is_open) && ticker.tick().await {
-            if is_above_zero(admin, DRAINING).await {
+            if loss_flag.is_set() || is_above_zero(admin, DRAINING).await {
                 info!("a change closes connections, so the sidecar from before the hot restart closes its own too");
                 self.predecessors.lock().clear();
             }

@@ -24,6 +24,7 @@ use crate::admin::{self, AdminAddress, EnvoyAdminClient, EnvoyReadiness};
 use crate::config::ProxyConfig;
 use crate::control_plane::{self, BootstrapRequest, FetchedBootstrap, WithdrawOutcome, WithdrawRequest};
 use crate::drain::{DrainDecision, DrainWatch};
+use crate::envoy::module::LossFlag;
 use crate::envoy::refusal::RejectionLogTail;
 use crate::envoy::{self, EnvoyCommandLine, EnvoyExit, EnvoyLogTarget, EnvoyProcess, KillSwitch, LogFile, LogRelay, leftover};
 use crate::hot_restart::{self, DnsTableHandover, HotRestart};
@@ -163,6 +164,7 @@ impl EnvoySupervisor {
             prepared => prepared?,
         };
         let log = launch.log.clone();
+        let loss_flag = launch.module.as_ref().map(|module| module.loss_flag.clone()).unwrap_or_default();
         let admin = EnvoyAdminClient::new(bootstrap.admin);
         let began = Instant::now();
         let mut process = EnvoyProcess::start(&self.tasks, launch, self.switch.clone()).await?;
@@ -182,7 +184,7 @@ impl EnvoySupervisor {
         };
         let (was_live, replaced) = tokio::select! {
             biased;
-            replaced = Box::pin(self.serve_until_replaced(&admin)) => (true, Some(replaced?)),
+            replaced = Box::pin(self.serve_until_replaced(&admin, &loss_flag)) => (true, Some(replaced?)),
             was_live = watch.until(&mut process, cancel) => (was_live?, None),
         };
         drop(watch);
@@ -207,7 +209,11 @@ impl EnvoySupervisor {
     }
 
     /// Publishes that Envoy runs, and waits until another process has taken over. Returns the channel to that process.
-    async fn serve_until_replaced(&self, admin: &EnvoyAdminClient) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
+    async fn serve_until_replaced(
+        &self,
+        admin: &EnvoyAdminClient,
+        loss_flag: &LossFlag,
+    ) -> Result<(&HotRestart, UnixStream), hot_restart::Error> {
         if let Some(hot) = &self.hot_restart {
             hot.wait_for_envoy(admin).await?;
         }
@@ -218,7 +224,7 @@ impl EnvoySupervisor {
             return std::future::pending().await;
         };
         hot.take_over();
-        Ok((hot, hot.serve(admin, &self.work_dir, &self.tasks).await?))
+        Ok((hot, hot.serve(admin, loss_flag, &self.work_dir, &self.tasks).await?))
     }
 
     /// Does everything that must happen before Envoy starts.

@@ -8,12 +8,13 @@ use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::{Value, json};
 use tokio::process::Command;
-use ursa_module::{GRACE_VARIABLE, NAME, connection::HTTP};
+use ursa_module::{GRACE_VARIABLE, LOSS_VARIABLE, NAME, connection::HTTP};
 use ursa_runtime::lease::within;
 
 /// The library, as `build.rs` has compiled it.
@@ -29,6 +30,21 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub struct EnvoyModule {
     _file: File,
     folder: PathBuf,
+    /// The file of `loss_flag`, as Envoy inherits it.
+    loss_file: File,
+    pub(crate) loss_flag: LossFlag,
+}
+
+/// Tells whether a caller may have lost a permission since Envoy started. Without the module, it never does.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LossFlag(Option<Arc<File>>);
+
+impl LossFlag {
+    pub(crate) fn is_set(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|file| !file.metadata().is_ok_and(|about| about.len() == 0))
+    }
 }
 
 impl EnvoyModule {
@@ -62,19 +78,31 @@ impl EnvoyModule {
         // The name of the folder decides the link's target, so the two Envoys of a hot restart never disagree about it.
         let folder = work_dir.join(format!("module-{}", file.as_raw_fd()));
         ursa_runtime::fs::create_dir(&folder, 0o700)?;
-        match std::os::unix::fs::symlink(format!("/proc/self/fd/{}", file.as_raw_fd()), folder.join(format!("lib{NAME}.so"))) {
+        let loss_file = File::from(memfd_create(LOSS_VARIABLE, MemfdFlags::empty())?);
+        let loss_flag = LossFlag(Some(Arc::new(loss_file.try_clone()?)));
+        match std::os::unix::fs::symlink(inherited_path(&file), folder.join(format!("lib{NAME}.so"))) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(Self { _file: file, folder }),
+            _ => Ok(Self {
+                _file: file,
+                folder,
+                loss_file,
+                loss_flag,
+            }),
         }
     }
 
     /// Returns the variables for Envoy. A denied caller keeps its open calls for the time `grace`.
-    pub fn environment(&self, grace: Duration) -> [(&'static str, OsString); 2] {
+    pub fn environment(&self, grace: Duration) -> [(&'static str, OsString); 3] {
         [
             (SEARCH_PATH, self.folder.clone().into()),
+            (LOSS_VARIABLE, inherited_path(&self.loss_file).into()),
             (GRACE_VARIABLE, grace.as_millis().to_string().into()),
         ]
     }
+}
+
+fn inherited_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 /// Returns a configuration that has each kind of extension of the module.
