@@ -53,8 +53,8 @@ fn closing_warnings(plan: &ZoneReplies<ZoneChangePlan>) -> Vec<String> {
     }
     let closes = (!places.is_empty()).then(|| {
         format!(
-            "after the drain time (30 s by default), all connections to these ports close, also the streams and TCP sessions of other \
-             callers:{places}"
+            "these proxies cannot end one caller's connections, as when they lack Ursa's module. After the drain time (30 s by default), \
+             all connections to these ports close, also the streams and TCP sessions of other callers:{places}"
         )
     });
     closes.into_iter().chain(warnings).collect()

@@ -125,7 +125,7 @@ impl Call {
         let header = |name| self.envoy.header(Message::Request, name).unwrap_or_default();
         let has_body = || !matches!(&header(":method")[..], b"GET" | b"HEAD" | b"CONNECT");
         let lacks_bytes = |uploaded| self.length(Message::Request).map_or_else(has_body, |length| uploaded < length);
-        // The socket ends a success early only if the server has gone. A proxy of the mesh has decided the same for its own server.
+        // The socket ends a success early only if the server has declined the rest. A proxy of the mesh has decided the same for its own server.
         let is_decided = || self.server().is_some() || self.envoy.server_identity().starts_with(b"spiffe://");
         let is_duplex = || DUPLEX_TYPES.iter().any(|start| header("content-type").starts_with(start));
         // Without a server, the proxy itself has answered.

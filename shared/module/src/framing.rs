@@ -43,6 +43,7 @@ struct Head {
     is_head_request: bool,
     is_upgrade: bool,
     is_chunked: bool,
+    announces_close: bool,
     length: Option<u64>,
 }
 
@@ -73,6 +74,11 @@ impl Framing {
 
     pub fn ends_with_connection(&self) -> bool {
         self.part == Part::UntilClose
+    }
+
+    /// Whether the last message has `Connection: close`.
+    pub fn announces_close(&self) -> bool {
+        self.head.announces_close
     }
 
     /// Returns the status of the last response, once it is known and not an interim one.
@@ -171,6 +177,10 @@ impl Framing {
             self.head.length = Some(number(value.strip_suffix(b"\n")?, 10)?);
         } else if let Some(value) = value_of(b"transfer-encoding:") {
             self.head.is_chunked = value.trim_ascii().eq_ignore_ascii_case(b"chunked");
+        } else if let Some(value) = value_of(b"connection:") {
+            self.head.announces_close |= value
+                .split(|byte| *byte == b',')
+                .any(|word| word.trim_ascii().eq_ignore_ascii_case(b"close"));
         } else if value_of(b"upgrade:").is_some() {
             self.head.is_upgrade = true;
         }

@@ -1,7 +1,7 @@
 //! The transport socket of a connection to an HTTP/1 server without TLS. It corrects what Envoy's codec sees:
 //!
-//! - The codec cuts an upload when its response ends. So the last byte of an early success waits here until the upload is written, or the
-//!   server takes no more. Any other status passes at once.
+//! - The codec cuts an upload when its response ends. So the last byte of an early success waits here until the upload is written. If the
+//!   server takes no more, the response stays incomplete. Any other status passes at once.
 //! - Envoy closes the connection at a failed write, without reading the response that the server has sent before. This socket reads on.
 //! - The codec takes a reset for the end of a response that has no length. This socket notes the reset for [`crate::call`].
 //!
@@ -147,6 +147,9 @@ impl ServerSocket {
     pub fn read(&mut self, envoy: &impl EnvoySocket) -> (usize, ReadEnd) {
         let mut total = 0;
         let end = loop {
+            if self.write_error.is_some() && self.promises_upload() {
+                break ReadEnd::Reset;
+            }
             if !self.is_uploading() {
                 total += self.release(envoy);
             }
@@ -178,7 +181,9 @@ impl ServerSocket {
             }
         };
         if end == ReadEnd::Reset {
-            total += self.release(envoy);
+            if !self.promises_upload() {
+                total += self.release(envoy);
+            }
             // A server that closes without reading a refused upload always causes a reset. The caller needs the refusal.
             if !self.has_refused() && !self.request.is_opaque() {
                 self.fail();
@@ -190,6 +195,12 @@ impl ServerSocket {
     /// Whether the end of the server's data would complete a success.
     fn would_end_success(&self) -> bool {
         !self.held.is_empty() || (!self.has_refused() && self.response.as_ref().is_some_and(Framing::ends_with_connection))
+    }
+
+    /// Whether the client would take the running upload for delivered. With `Connection: close`, a server may decline the rest of it.
+    /// Source: RFC 9112, 9.5.
+    fn promises_upload(&self) -> bool {
+        self.request.is_running() && self.would_end_success() && !self.response.as_ref().is_some_and(Framing::announces_close)
     }
 
     /// Reads once during a request. Returns the number of bytes that were read, and adds those that Envoy gets to `total`.

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use ursa_model::Kind;
 use ursa_pki::token::Revocations;
 use ursa_zone_envoy::ProxyConfigEncoder;
+use ursa_zone_world::proxy::NewProxyStream;
 use ursa_zone_xds::{
     admission::Loss,
     guards::{GuardVersions, RestrictedFilterChains},
@@ -115,4 +116,35 @@ fn revocation_closes_only_the_ports_that_admit_the_identity_of_the_token() {
     let widen = |zone: &mut ZoneFixture| permit(zone, "more", json!({"allow": [exactly("stranger")]}));
     assert_eq!(narrowed(&mut zone, "backend-1", widen), [0; 0]);
     assert_eq!(narrowed(&mut zone, "backend-1", |zone| zone.put_trust("north")), [0; 0]);
+}
+
+/// The encoder keeps resources by their version, so a version must differ wherever the module changes the bytes.
+#[test]
+fn proxy_that_restarts_with_or_without_the_module_gets_no_resource_of_its_earlier_envoy() {
+    let (mut zone, encoder) = (east(&DemoAddresses::default()), ProxyConfigEncoder::default());
+    let networking = json!({"address": "127.0.9.1", "inbound": [{"port": 80, "protocol": "http"}, {"port": 81, "protocol": "tcp"}]});
+    zone.put_dataplane("both", "both", networking);
+    zone.issue("both", "both");
+    permit(&mut zone, "allow", json!({"allow": [exactly("a")]}));
+    for proxy in ["both", "backend-1"] {
+        for has_module in [true, false, true] {
+            zone.connect_as(
+                proxy,
+                NewProxyStream {
+                    has_module,
+                    ..NewProxyStream::default()
+                },
+            );
+            let snapshot = zone.snapshot(proxy, &encoder);
+            let listeners = snapshot
+                .of(XdsType::Listener)
+                .values()
+                .filter(|listener| listener.name.starts_with("self_inbound"));
+            let uses_module = Vec::from_iter(listeners.map(|listener| String::from_utf8_lossy(&listener.bytes).contains("ursa.module")));
+            assert!(
+                !uses_module.is_empty() && uses_module.iter().all(|uses| *uses == has_module),
+                "{proxy}: {uses_module:?}"
+            );
+        }
+    }
 }

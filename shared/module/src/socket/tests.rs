@@ -4,6 +4,7 @@ use super::*;
 
 const UPLOAD: &str = "POST / HTTP/1.1\r\ncontent-length: 4\r\n\r\nab";
 const ACCEPTED: &str = "HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\nok";
+const DECLINED: &str = "HTTP/1.1 200 OK\r\nConnection: close\r\ncontent-length: 2\r\n\r\nok";
 const ID: u64 = 7;
 
 /// A server whose next reads and writes the test decides. An empty text is the end of its data.
@@ -110,14 +111,33 @@ fn refusals_streams_and_timely_responses_pass_at_once() {
 }
 
 #[test]
-fn server_that_half_closes_gets_the_upload_and_one_that_has_gone_ends_the_wait() {
+fn server_that_half_closes_gets_the_upload() {
     for response in [ACCEPTED, "HTTP/1.0 200 OK\r\n\r\nok"] {
         let mut exchange = Exchange::after(UPLOAD);
         assert_eq!(exchange.read(&[Ok(response), Ok("")]).1, ReadEnd::Open);
         assert!(exchange.write("cd"));
         assert_eq!(exchange.read(&[]).1, ReadEnd::Ended);
-        drop(exchange);
+    }
+}
 
+#[test]
+fn success_of_a_server_that_has_gone_stays_incomplete() {
+    for (response, seen) in [
+        (ACCEPTED, &ACCEPTED[..ACCEPTED.len() - 1]),
+        ("HTTP/1.0 200 OK\r\n\r\nok", "HTTP/1.0 200 OK\r\n\r\nok"),
+    ] {
+        for (pending, end) in [(Some(ErrorKind::BrokenPipe), Ok("")), (None, Err(ErrorKind::ConnectionReset))] {
+            let mut exchange = Exchange::after(UPLOAD);
+            exchange.1.error.set(pending);
+            assert_eq!(exchange.read(&[Ok(response), end]), (seen.into(), ReadEnd::Reset));
+            assert_eq!(server_state(ID), Some(ServerState::Broken));
+        }
+    }
+}
+
+#[test]
+fn server_that_announces_its_close_may_decline_the_upload() {
+    for response in [DECLINED, "HTTP/1.1 200 OK\r\nconnection: te, Close\r\n\r\nok"] {
         let mut exchange = Exchange::after(UPLOAD);
         exchange.1.error.set(Some(ErrorKind::BrokenPipe));
         assert_eq!(exchange.read(&[Ok(response), Ok("")]), (response.into(), ReadEnd::Ended));
@@ -127,7 +147,7 @@ fn server_that_half_closes_gets_the_upload_and_one_that_has_gone_ends_the_wait()
 
 #[test]
 fn failed_write_does_not_hide_the_response() {
-    for (response, state) in [("HTTP/1.1 401 No\r\n\r\nno", ServerState::Sound), (ACCEPTED, ServerState::Broken)] {
+    for (response, state) in [("HTTP/1.1 401 No\r\n\r\nno", ServerState::Sound), (DECLINED, ServerState::Broken)] {
         let mut exchange = Exchange::after(UPLOAD);
         exchange.1.error.set(Some(ErrorKind::ConnectionReset));
         assert!(exchange.write("c"));

@@ -232,6 +232,10 @@ impl EcdsListener {
             let inline_handler = encoded.filters.pop().filter(|_| !has_handler);
             let of_module = encoded.filters.first().is_some_and(|first| first.name == ursa_module::EXTENSION);
             encoded.filters.truncate(usize::from(of_module) + chain.filters.len());
+            // With permissions, the module's filter travels apart too.
+            if parts.iter().any(|(_, part)| matches!(part, Part::ModuleCallers(_))) {
+                encoded.filters.retain(|filter| filter.name != ursa_module::EXTENSION);
+            }
             let discovered = parts.iter().map(|(name, part)| {
                 // Envoy subscribes to routes only while it starts a listener. So the chain needs a manager even if Envoy refuses the first one.
                 let default = match (part, &chain.handler) {
@@ -279,8 +283,7 @@ fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
     let mut fixed = TcpProxy {
         permissions: tcp.permissions.as_ref().map(|_| RbacPlan::default()),
         decides_at_handshake: tcp.decides_at_handshake,
-        // With permissions, the module's filter travels apart too.
-        has_module: tcp.has_module && tcp.permissions.is_none(),
+        has_module: tcp.has_module,
         ..TcpProxy::to(&tcp.stat_prefix)
     };
     // A port that begins to refuse every connection also closes the open ones.
