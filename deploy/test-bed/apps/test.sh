@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Calls PostgreSQL, Redis, nginx and a gRPC server in another zone while the mesh changes. No call may fail, and no session may close.
-# Two changes are exceptions, and their plans must say so: a lost permission closes the sessions of a TCP port, and a MeshTLS those of its proxies.
+# Two changes are exceptions, and their plans must say so: a lost permission closes that caller's sessions, and a MeshTLS all those of its proxies.
 #
 #   test.sh PROGRAMS ENVOY OUT        `make test-apps` calls it
 #
@@ -72,7 +72,6 @@ for policy in "${policies[@]}"; do
   apply "$policy"
   undisturbed "a $kind is written"
   [ "$kind" != MeshTLS ] || foretold "${APPS[*]}" delete "$kind" "$name"
-  [ "$kind" != MeshTrafficPermission ] || foretold "postgres redis" delete "$kind" "$name"
   must ctl delete "$kind" "$name" --wait
   undisturbed "it is deleted"
 done
@@ -85,6 +84,8 @@ hold reports redis
 undisturbed "reports is allowed"
 for app in postgres redis; do check "reports has a session" "with $app" runs "reports-$app"; done
 foretold "postgres redis" apply -f - < <(allowing east/shop)
+# The sessions of shop must stay.
+may_close=''
 apply "$(allowing east/shop)"
 for app in postgres redis; do until_ok "its session with $app is cut off" has_ended "reports-$app"; done
 for app in "${APPS[@]}"; do until_ok "its calls to $app are refused" is_refused reports "$app"; done
