@@ -1,12 +1,15 @@
 //! The HTTP filter, which is the last before the router. It lets no call end as a success that has lost bytes.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::Cell,
+    rc::{Rc, Weak},
+};
 
 use crate::{
     connection::{self, CallRegistration, Resettable},
     framing::number,
     ports::Admission,
-    socket::{ServerState, server_state},
+    socket::{ServerState, follows_a_server, server_state},
 };
 
 /// The starts of the content types of protocols in which the end of the response ends the request too.
@@ -21,7 +24,7 @@ pub enum Message {
 }
 
 /// An HTTP stream of Envoy. After the stream's end, the methods do nothing.
-pub trait EnvoyCall: Resettable {
+pub trait EnvoyCall: 'static {
     fn header(&self, of: Message, name: &str) -> Option<Vec<u8>>;
     fn has_header(&self, of: Message, name: &str) -> bool;
     /// Returns the size of the piece of a body that is passing.
@@ -36,6 +39,7 @@ pub trait EnvoyCall: Resettable {
     fn admission(&self) -> Option<Admission>;
     /// Whether the client has got the start of the response, but not its end.
     fn is_response_unfinished(&self) -> bool;
+    fn reset(&self);
 }
 
 /// What Envoy does with a part of a response.
@@ -46,9 +50,10 @@ pub enum Verdict {
     Stop,
 }
 
-/// One call.
-pub struct Call {
-    envoy: Rc<dyn EnvoyCall>,
+/// One call. It takes a single allocation, because those are much of the filter's cost.
+pub struct Call<E> {
+    pub envoy: E,
+    itself: Weak<Self>,
     /// The bytes of the request's body so far. It is `None` once the request has ended.
     uploaded: Cell<Option<u64>>,
     response: Cell<Option<RunningResponse>>,
@@ -57,21 +62,27 @@ pub struct Call {
 
 #[derive(Clone, Copy)]
 struct RunningResponse {
-    has_length: bool,
     /// Whether only the end of the server's connection marks the response's end.
     ends_with_connection: bool,
     /// Set for a success that came during its upload: the bytes after which the client has the whole body.
     early_rest: Option<u64>,
 }
 
-impl Call {
-    pub fn new(envoy: Rc<dyn EnvoyCall>) -> Self {
-        Self {
+impl<E: EnvoyCall> Resettable for Call<E> {
+    fn reset(&self) {
+        self.envoy.reset();
+    }
+}
+
+impl<E: EnvoyCall> Call<E> {
+    pub fn new(envoy: E) -> Rc<Self> {
+        Rc::new_cyclic(|itself| Self {
             envoy,
+            itself: itself.clone(),
             uploaded: Cell::default(),
             response: Cell::default(),
             registration: Cell::default(),
-        }
+        })
     }
 
     pub fn on_request_headers(&self, is_end: bool) {
@@ -79,7 +90,7 @@ impl Call {
         if let Some(admission) = self.envoy.admission()
             && let Some(id) = self.envoy.client_connection()
         {
-            self.registration.set(connection::register_call(id, self.envoy.clone(), admission));
+            self.registration.set(connection::register_call(id, self.itself.clone(), admission));
         }
     }
 
@@ -91,10 +102,9 @@ impl Call {
 
     pub fn on_response_headers(&self, is_end: bool) -> Verdict {
         let is_early = self.uploaded.get().is_some() && self.status().is_some_and(|status| (200..300).contains(&status));
-        let has_length = !is_end && self.envoy.has_header(Message::Response, "content-length");
+        let lacks = |name| !self.envoy.has_header(Message::Response, name);
         self.response.set(Some(RunningResponse {
-            has_length,
-            ends_with_connection: !is_end && !has_length && !self.envoy.has_header(Message::Response, "transfer-encoding"),
+            ends_with_connection: !is_end && follows_a_server() && lacks("content-length") && lacks("transfer-encoding"),
             early_rest: is_early.then(|| self.length(Message::Response).unwrap_or(u64::MAX)),
         }));
         self.pass(0, is_end)
@@ -136,10 +146,12 @@ impl Call {
     /// Source: Envoy, `ConnectionManagerImpl::doEndStream` in `source/common/http/conn_manager_impl.cc`.
     pub fn on_complete(&self) {
         self.registration.take();
-        let Some(response) = self.response.take() else { return };
+        if self.response.take().is_none() {
+            return;
+        }
         let lacks_chunks = match &self.envoy.protocol()[..] {
             b"HTTP/1.0" => true,
-            b"HTTP/1.1" => response.has_length,
+            b"HTTP/1.1" => self.envoy.has_header(Message::Response, "content-length"),
             _ => false,
         };
         if lacks_chunks && self.status() != Some(101) && self.envoy.is_response_unfinished() {
@@ -170,7 +182,7 @@ mod tests {
     };
 
     /// Starts a call whose request and response have these headers. Each piece of a body has two bytes.
-    fn call(request: &'static str, response: &'static str) -> (Call, Rc<FakeCall>) {
+    fn call(request: &'static str, response: &'static str) -> (Rc<Call<Rc<FakeCall>>>, Rc<FakeCall>) {
         let envoy = Rc::new(FakeCall::new(request, response));
         let call = Call::new(envoy.clone());
         call.on_request_headers(request.is_empty());

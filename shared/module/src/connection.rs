@@ -49,7 +49,8 @@ pub trait EnvoyConnection {
 
 /// The configuration of the filter.
 pub struct ConnectionSettings {
-    is_tcp: bool,
+    /// Only then does the filter look at data.
+    pub is_tcp: bool,
     admission: Option<Admission>,
 }
 
@@ -68,7 +69,7 @@ impl ConnectionSettings {
 }
 
 /// The running calls of a connection at a port with permissions, by the address of each.
-type Calls = BTreeMap<usize, (Rc<dyn Resettable>, Admission)>;
+type Calls = BTreeMap<usize, (Weak<dyn Resettable>, Admission)>;
 
 /// One connection. Drop it when Envoy closes the connection.
 pub struct Connection {
@@ -151,7 +152,7 @@ impl Connection {
                 .entry(admission.number())
                 .or_insert_with(|| admission.has_lost_call(&caller))
             {
-                call.reset();
+                call.upgrade().inspect(|call| call.reset());
             }
         }
     }
@@ -179,8 +180,8 @@ pub(crate) fn reset_soon(id: u64) {
 /// Keeps a call in its connection's table until it is dropped.
 pub(crate) struct CallRegistration(Rc<Connection>, usize);
 
-pub(crate) fn register_call(connection: u64, call: Rc<dyn Resettable>, admission: Admission) -> Option<CallRegistration> {
-    let (connection, key) = (client(connection)?, Rc::as_ptr(&call).addr());
+pub(crate) fn register_call(connection: u64, call: Weak<dyn Resettable>, admission: Admission) -> Option<CallRegistration> {
+    let (connection, key) = (client(connection)?, call.as_ptr().addr());
     connection.watch(&admission);
     connection.calls.borrow_mut().insert(key, (call, admission));
     Some(CallRegistration(connection, key))

@@ -3,8 +3,6 @@
 //!
 //! No library fits: `httparse` reads only heads that are in one buffer, and hyper keeps its decoder of bodies private.
 
-use std::io::BufRead;
-
 /// Bytes that are kept of a line. The headers that decide the framing are shorter.
 const MAX_LINE: usize = 256;
 
@@ -121,9 +119,11 @@ impl Framing {
     }
 
     fn take_line(&mut self, rest: &mut &[u8]) {
-        let all = *rest;
-        // The standard library searches with `memchr`, and cannot fail on a slice.
-        let piece = &all[..rest.skip_until(b'\n').unwrap_or(0)];
+        if self.part == Part::Headers && self.line.is_empty() {
+            skip_other_headers(rest);
+        }
+        let piece;
+        (piece, *rest) = rest.split_at(line_feed(rest).map_or(rest.len(), |end| end + 1));
         let kept = &piece[..piece.len().min(MAX_LINE - self.line.len())];
         let is_complete = piece.ends_with(b"\n");
         if is_complete && self.line.is_empty() {
@@ -202,6 +202,30 @@ impl Framing {
             _ => Part::UntilClose,
         }
     }
+}
+
+/// Moves past the whole lines whose first letter shows that [`Framing::header`] ignores them, as it does most.
+fn skip_other_headers(rest: &mut &[u8]) {
+    while rest
+        .first()
+        .is_some_and(|first| !matches!(first.to_ascii_lowercase(), b'c' | b't' | b'u' | b'\r' | b'\n'))
+        && let Some(end) = line_feed(rest)
+    {
+        *rest = &rest[end + 1..];
+    }
+}
+
+/// Returns the position of the first line feed. The compiler tests each block at once, which for short lines is faster than `memchr`.
+fn line_feed(bytes: &[u8]) -> Option<usize> {
+    let (blocks, tail) = bytes.as_chunks::<16>();
+    let lacks = |block: &&[u8; 16]| block.iter().fold(true, |lacks, byte| lacks & (*byte != b'\n'));
+    let passed = blocks.iter().take_while(lacks).count();
+    let in_block = |block: &[u8; 16]| u128::from_le_bytes(block.map(|byte| u8::from(byte == b'\n'))).trailing_zeros() as usize / 8;
+    let within = blocks
+        .get(passed)
+        .map(in_block)
+        .or_else(|| tail.iter().position(|byte| *byte == b'\n'));
+    Some(16 * passed + within?)
 }
 
 pub(crate) fn number(digits: &[u8], radix: u32) -> Option<u64> {

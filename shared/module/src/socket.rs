@@ -37,6 +37,11 @@ pub(crate) fn server_state(connection: u64) -> Option<ServerState> {
     SERVERS.with_borrow(|all| all.get(&connection).copied())
 }
 
+/// Whether this thread has such a socket. A gateway and the sidecar of a gRPC service have none, and need not ask Envoy for headers.
+pub(crate) fn follows_a_server() -> bool {
+    SERVERS.with_borrow(|all| !all.is_empty())
+}
+
 pub(crate) fn set_server_state(connection: u64, state: Option<ServerState>) {
     // A thread that is ending has no table any more.
     let _ = SERVERS.try_with(|all| match state {

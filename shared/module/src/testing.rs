@@ -14,7 +14,7 @@ use std::{
 use crate::{
     call::{EnvoyCall, Message},
     callers::{self, Caller, CallerEntry, IdTest},
-    connection::{Connection, ConnectionSettings, EnvoyConnection, Resettable},
+    connection::{Connection, ConnectionSettings, EnvoyConnection},
     event::{Event, Side, Waker},
     lost_end::SocketQuery,
     ports::Admission,
@@ -88,7 +88,7 @@ impl FakeCall {
     }
 }
 
-impl EnvoyCall for FakeCall {
+impl EnvoyCall for Rc<FakeCall> {
     fn header(&self, of: Message, name: &str) -> Option<Vec<u8>> {
         let mut all = self.headers[of as usize].split(' ');
         all.find_map(|header| Some(header.strip_prefix(name)?.strip_prefix('=')?.into()))
@@ -117,9 +117,6 @@ impl EnvoyCall for FakeCall {
     fn is_response_unfinished(&self) -> bool {
         self.is_unfinished.get()
     }
-}
-
-impl Resettable for FakeCall {
     fn reset(&self) {
         self.is_reset.set(true);
     }

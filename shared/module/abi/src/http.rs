@@ -8,7 +8,6 @@ use std::{
 
 use ursa_module::{
     call::{Call, EnvoyCall, Message, Verdict},
-    connection::Resettable,
     ports::Admission,
 };
 
@@ -86,9 +85,7 @@ impl EnvoyCall for Stream {
             .inspect(|envoy| unsafe { http_get_timing_info(*envoy, &raw mut timing) });
         timing.is_taken[FIRST_BYTE_SENT] && !timing.is_taken[LAST_BYTE_SENT]
     }
-}
 
-impl Resettable for Stream {
     fn reset(&self) {
         // SAFETY: the filter is alive. Envoy completes the stream within this call, but destroys the filter later.
         let reset = |envoy: &Envoy| unsafe { http_filter_reset_stream(*envoy, LOCAL_RESET, Buffer::of(b"ursa_module")) };
@@ -96,34 +93,23 @@ impl Resettable for Stream {
     }
 }
 
-struct Filter {
-    stream: Rc<Stream>,
-    call: Call,
+type Filter = Call<Stream>;
+
+/// Returns the status of a hook, which is `stop` if the stream is reset.
+fn run(filter: &Filter, stop: u32, hook: impl FnOnce(&Filter) -> Verdict) -> u32 {
+    match contain(|| hook(filter)) {
+        Some(Verdict::Pass) => return CONTINUE,
+        Some(Verdict::Stop) => {}
+        None => filter.envoy.reset(),
+    }
+    stop
 }
 
-impl Filter {
-    /// Returns the status of a hook, which is `stop` if the stream is reset.
-    fn run(&self, stop: u32, hook: impl FnOnce(&Call) -> Verdict) -> u32 {
-        match contain(|| hook(&self.call)) {
-            Some(Verdict::Pass) => return CONTINUE,
-            Some(Verdict::Stop) => {}
-            None => self.stream.reset(),
-        }
-        stop
-    }
-
-    fn note(&self, stop: u32, hook: impl FnOnce(&Call)) -> u32 {
-        self.run(stop, |call| {
-            hook(call);
-            Verdict::Pass
-        })
-    }
-}
-
-impl Drop for Filter {
-    fn drop(&mut self) {
-        self.stream.0.set(None);
-    }
+fn note(filter: &Filter, stop: u32, hook: impl FnOnce(&Filter)) -> u32 {
+    run(filter, stop, |call| {
+        hook(call);
+        Verdict::Pass
+    })
 }
 
 hooks! { "http_filter_"
@@ -134,22 +120,23 @@ hooks! { "http_filter_"
         give(|| Admission::publish(str::from_utf8(unsafe { callers.bytes() }).ok()?))
     }
     fn per_route_config_destroy(admission: Option<Box<Admission>>) { take_back(admission) }
-    fn new(_: *const u8, envoy: Envoy) -> Option<Box<Filter>> {
-        give(|| {
-            let stream = Rc::new(Stream(Cell::new(Some(envoy))));
-            Some(Filter { call: Call::new(stream.clone()), stream })
-        })
+    fn new(_: *const u8, envoy: Envoy) -> *const Filter {
+        contain(|| Call::new(Stream(Cell::new(Some(envoy))))).map_or(ptr::null(), Rc::into_raw)
     }
-    fn destroy(filter: Option<Box<Filter>>) { take_back(filter) }
-    fn request_headers(_: Envoy, filter: &Filter, is_end: bool) -> u32 { filter.note(STOP, |call| call.on_request_headers(is_end)) }
-    fn request_body(_: Envoy, filter: &Filter, is_end: bool) -> u32 { filter.note(STOP_BODY, |call| call.on_request_body(is_end)) }
-    fn request_trailers(_: Envoy, filter: &Filter) -> u32 { filter.note(STOP, |call| call.on_request_body(true)) }
-    fn response_headers(_: Envoy, filter: &Filter, is_end: bool) -> u32 { filter.run(STOP, |call| call.on_response_headers(is_end)) }
-    fn response_body(_: Envoy, filter: &Filter, is_end: bool) -> u32 { filter.run(STOP_BODY, |call| call.on_response_body(is_end)) }
-    fn response_trailers(_: Envoy, filter: &Filter) -> u32 { filter.run(STOP, |call| call.on_response_body(true)) }
+    fn destroy(filter: *const Filter) {
+        // SAFETY: the pointer is null, or comes from `new` and is given back once.
+        let filter = (!filter.is_null()).then(|| unsafe { Rc::from_raw(filter) });
+        contain(|| filter.map(|filter| filter.envoy.0.set(None)));
+    }
+    fn request_headers(_: Envoy, filter: &Filter, is_end: bool) -> u32 { note(filter, STOP, |call| call.on_request_headers(is_end)) }
+    fn request_body(_: Envoy, filter: &Filter, is_end: bool) -> u32 { note(filter, STOP_BODY, |call| call.on_request_body(is_end)) }
+    fn request_trailers(_: Envoy, filter: &Filter) -> u32 { note(filter, STOP, |call| call.on_request_body(true)) }
+    fn response_headers(_: Envoy, filter: &Filter, is_end: bool) -> u32 { run(filter, STOP, |call| call.on_response_headers(is_end)) }
+    fn response_body(_: Envoy, filter: &Filter, is_end: bool) -> u32 { run(filter, STOP_BODY, |call| call.on_response_body(is_end)) }
+    fn response_trailers(_: Envoy, filter: &Filter) -> u32 { run(filter, STOP, |call| call.on_response_body(true)) }
     fn stream_complete(_: Envoy, filter: &Filter) {
-        contain(|| filter.call.on_complete());
-        filter.stream.0.set(None);
+        contain(|| filter.on_complete());
+        filter.envoy.0.set(None);
     }
     // Envoy requires these hooks too. They ignore their arguments.
     fn http_callout_done() {}

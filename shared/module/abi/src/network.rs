@@ -142,6 +142,7 @@ impl EnvoyConnection for Accepted {
 
 struct Filter {
     accepted: Rc<Accepted>,
+    is_tcp: bool,
     connection: RefCell<Option<Rc<Connection>>>,
 }
 
@@ -177,7 +178,7 @@ hooks! { "network_filter_"
     fn config_destroy(settings: Option<Box<ConnectionSettings>>) { take_back(settings) }
     fn new(settings: &ConnectionSettings, envoy: Envoy) -> Option<Box<Filter>> {
         let accepted = Rc::new(Accepted { envoy: Cell::new(Some(envoy)), scheduler: OnceCell::new() });
-        let filter = Filter { accepted, connection: RefCell::default() };
+        let filter = Filter { accepted, is_tcp: settings.is_tcp, connection: RefCell::default() };
         give(|| {
             filter.connection.replace(Some(Connection::new(settings, filter.accepted.clone())));
             Some(filter)
@@ -186,10 +187,10 @@ hooks! { "network_filter_"
     fn destroy(filter: Option<Box<Filter>>) { take_back(filter) }
     fn new_connection(_: Envoy, _: &Filter) -> u32 { CONTINUE }
     fn read(_: Envoy, filter: &Filter, count: usize, is_end: bool) -> u32 {
-        filter.run(|connection| connection.on_data(Side::Server, count, is_end))
+        if filter.is_tcp { filter.run(|connection| connection.on_data(Side::Server, count, is_end)) } else { CONTINUE }
     }
     fn write(_: Envoy, filter: &Filter, count: usize, is_end: bool) -> u32 {
-        filter.run(|connection| connection.on_data(Side::Client, count, is_end))
+        if filter.is_tcp { filter.run(|connection| connection.on_data(Side::Client, count, is_end)) } else { CONTINUE }
     }
     fn event(_: Envoy, filter: &Filter, event: u32) {
         if [REMOTE_CLOSE, LOCAL_CLOSE].contains(&event) {

@@ -64,12 +64,14 @@ impl EnvoySocket for Lent {
     fn write(&self, mut written: impl FnMut(&[u8])) -> io::Result<usize> {
         let (mut lent, mut count) = ([Buffer::EMPTY; SLICES], SLICES);
         // SAFETY: the socket is alive. Envoy fills at most `count` slices, and lends them until the buffer is drained.
-        let slices = unsafe {
-            transport_socket_write_buffer_get_slices(self.0, lent.as_mut_ptr(), &raw mut count);
-            lent.map(|slice| IoSlice::new(slice.bytes()))
-        };
+        unsafe { transport_socket_write_buffer_get_slices(self.0, lent.as_mut_ptr(), &raw mut count) };
         if count == 0 {
             return Ok(0);
+        }
+        let mut slices = [IoSlice::new(&[]); SLICES];
+        for (slice, lent) in slices.iter_mut().zip(&lent[..count]) {
+            // SAFETY: nothing drains the buffer before the last use of the slices.
+            *slice = IoSlice::new(unsafe { lent.bytes() });
         }
         let slices = &slices[..count];
         let total = self.stream()?.write_vectored(slices)?;

@@ -143,11 +143,11 @@ fn faulty_library(folder: &Path) -> Vec<u8> {
     std::fs::read(folder.join("libursa.so")).unwrap()
 }
 
-/// Returns a configuration with each extension of the module.
+/// Returns a configuration with each extension of the module. Its network filter is the one for TCP, which looks at all data.
 fn with_module(folder: &Path, listen: SocketAddr, application: SocketAddr) -> String {
     let ours = |kind: &str, name: &str| {
         let kind = format!("type.googleapis.com/envoy.extensions.{kind}");
-        json!({"name": name, "typed_config": {"@type": kind, "dynamic_module_config": {"name": "ursa", "do_not_close": true}, name: "http"}})
+        json!({"name": name, "typed_config": {"@type": kind, "dynamic_module_config": {"name": "ursa", "do_not_close": true}, name: "tcp"}})
     };
     let mut config: Value = serde_json::from_str(&static_bootstrap(&folder.join("admin"), listen, application)).unwrap();
     let resources = &mut config["static_resources"];
