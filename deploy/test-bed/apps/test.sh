@@ -72,6 +72,8 @@ for policy in "${policies[@]}"; do
   apply "$policy"
   undisturbed "a $kind is written"
   [ "$kind" != MeshTLS ] || foretold "${APPS[*]}" delete "$kind" "$name"
+  # The plan names these ports for the caller that loses its permission. The sessions of shop must stay.
+  [ "$kind" != MeshTrafficPermission ] || { foretold "postgres redis" delete "$kind" "$name"; may_close=''; }
   must ctl delete "$kind" "$name" --wait
   undisturbed "it is deleted"
 done
