@@ -49,7 +49,7 @@ pub trait EnvoyConnection {
 
 /// The configuration of the filter.
 pub struct ConnectionSettings {
-    /// Only then does the filter look at data.
+    /// Whether the filter is in front of a TCP proxy. Only there does it look at data.
     pub is_tcp: bool,
     admission: Option<Admission>,
 }

@@ -167,6 +167,7 @@ impl Framing {
         Some(Part::Headers)
     }
 
+    /// [`skip_other_headers`] must know the first letter of each name that this reads.
     fn header(&mut self, line: &[u8]) -> Option<Part> {
         let value_of = |name: &[u8]| {
             let (start, value) = line.split_at_checked(name.len())?;

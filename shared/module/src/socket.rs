@@ -37,7 +37,7 @@ pub(crate) fn server_state(connection: u64) -> Option<ServerState> {
     SERVERS.with_borrow(|all| all.get(&connection).copied())
 }
 
-/// Whether this thread has such a socket. A gateway and the sidecar of a gRPC service have none, and need not ask Envoy for headers.
+/// Whether this thread has such a socket. Without one no reset is noted, so a call need not ask Envoy how its response ends.
 pub(crate) fn follows_a_server() -> bool {
     SERVERS.with_borrow(|all| !all.is_empty())
 }
