@@ -38,7 +38,7 @@ mod cross_zone;
 mod eds;
 mod followed;
 mod of_service;
-mod own_zone;
+mod pings;
 mod pods;
 mod ports;
 mod shared;
@@ -314,8 +314,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &DestinationPort<'_>, na
     }
     let may_adapt = !builder.lacks_route_filters && !policy::proxy_patch::sets_balancer(builder.matched, &builder.plan, &name);
     policy::load_balancing::drop_unusable_adaptation(&mut cluster, may_adapt);
-    own_zone::set_pings(&mut cluster);
-    own_zone::let_tcp_readers_pause(builder.matched, backend, &mut cluster);
+    pings::set_in_own_zone(&mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     of_service::adapt(backend, &mut cluster);
     cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, backend, !builder.lacks_route_filters);

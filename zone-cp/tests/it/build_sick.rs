@@ -130,18 +130,11 @@ fn tcp_check_gets_a_certificate_only_if_it_has_a_payload() {
 }
 
 #[test]
-fn user_timeout_is_set_only_where_no_reader_may_pause() {
-    const TCP_USER_TIMEOUT: i64 = 18;
-    let has_timeout = |zone: &mut ZoneFixture| {
-        let options = cluster(zone).upstream_bind_config.unwrap_or_default().socket_options;
-        options.iter().any(|option| option.name == TCP_USER_TIMEOUT)
-    };
+fn only_pings_close_a_silent_connection_and_they_outlast_a_short_gap() {
     let mut zone = zone([WELL, WELL]);
-    assert!(has_timeout(&mut zone));
-    let backend = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}});
-    let mut at_port = backend.clone();
-    at_port["port"] = json!(8080);
-    let route = json!({"to": [{"targetRef": backend, "rules": [{"default": {"backendRefs": [at_port]}}]}]});
-    zone.put_policy(Kind::MeshTCPRoute, "raw", route);
-    assert!(!has_timeout(&mut zone));
+    let pings = zone.plan("frontend-1").clusters[BACKEND_EAST].http.as_ref().unwrap().pings.unwrap();
+    assert!(pings.timeout.as_secs_f64() > 7.0, "{pings:?}");
+    assert!((pings.interval.mul_f64(1.15) + pings.timeout).as_secs_f64() < 10.0, "{pings:?}");
+    let cluster = cluster(&mut zone);
+    assert_eq!(cluster.upstream_bind_config.unwrap_or_default().socket_options, []);
 }

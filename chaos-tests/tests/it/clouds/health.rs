@@ -134,6 +134,8 @@ async fn remote_calls_reach_an_unlisted_instance_while_the_global_is_down() {
 
 mod nightly {
     use tokio::process::Command;
+    use tokio::time::Instant;
+    use ursa_harness::processes::wait::pause_until;
     use ursa_test_kit::workloads::ObservedCall;
 
     use super::*;
@@ -145,6 +147,12 @@ mod nightly {
             let mut command = Command::new("nft");
             command.arg(rules);
             assert!(self.clouds.west.start(command).await.unwrap().wait().await.unwrap().success());
+        }
+
+        async fn lose_packets_to_the_first(&self) {
+            let rule = "ip daddr 127.0.1.1 tcp dport 80-82 drop";
+            let table = format!("table ip lost {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}");
+            self.firewall(&table).await;
         }
 
         /// Makes this many calls from each caller, ten in a second. Returns the numbers of the failed ones, for each caller.
@@ -187,11 +195,7 @@ mod nightly {
             return;
         };
         two.kill("west").await;
-        let rule = "ip daddr 127.0.1.1 tcp dport 80-82 drop";
-        two.firewall(&format!(
-            "table ip lost {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
-        ))
-        .await;
+        two.lose_packets_to_the_first().await;
         // The calls outlast the first ejection.
         let failures = two.failures(350, post().deadline(Duration::from_secs(5))).await;
         assert!(
@@ -207,7 +211,22 @@ mod nightly {
     }
 
     #[tokio::test]
-    async fn paused_sidecar_keeps_its_connections_for_longer_than_a_vanished_one() {
+    async fn gap_of_five_seconds_fails_no_call_to_a_service_of_one_zone() {
+        let data = tempfile::tempdir().unwrap();
+        let Some(two) = TwoInstances::start(&data, &DESTINATIONS[..1]).await else {
+            return;
+        };
+        two.lose_packets_to_the_first().await;
+        let end_gap = async {
+            pause_until(Instant::now() + Duration::from_secs(5)).await;
+            two.firewall("delete table ip lost").await;
+        };
+        let (failures, ()) = tokio::join!(two.failures(100, post().deadline(Duration::from_secs(30))), end_gap);
+        assert!(failures.iter().all(|(_, failed)| failed.is_empty()), "{failures:?}");
+    }
+
+    #[tokio::test]
+    async fn paused_sidecar_keeps_its_connections_for_six_seconds() {
         let data = tempfile::tempdir().unwrap();
         let Some(mut two) = TwoInstances::start(&data, &[]).await else {
             return;

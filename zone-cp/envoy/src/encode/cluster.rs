@@ -271,7 +271,6 @@ fn http(name: &str, plan: &UpstreamHttp, cluster: &ClusterPlan) -> HashMap<Strin
             connection_keepalive: plan.pings.map(|pings| message!(KeepaliveSettings {
                 interval: Some(duration(pings.interval)),
                 timeout: Some(duration(pings.timeout)),
-                connection_idle_interval: pings.after_idle.map(duration),
             })),
             ..defaults::http2_client(cluster, plan.window)
         })

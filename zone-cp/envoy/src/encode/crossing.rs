@@ -61,7 +61,6 @@ const SO_KEEPALIVE: (i64, i64) = (1, 9);
 const TCP_KEEPIDLE: (i64, i64) = (6, 4);
 const TCP_KEEPINTVL: (i64, i64) = (6, 5);
 const TCP_KEEPCNT: (i64, i64) = (6, 6);
-const TCP_USER_TIMEOUT: (i64, i64) = (6, 18);
 const TCP_NOTSENT_LOWAT: (i64, i64) = (6, 25);
 
 fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
@@ -74,9 +73,6 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
 
 /// Adds TCP keep-alive to a cluster that makes TCP connections. The proxy answers the keep-alive probes of its application, so only its own
 /// probes can detect a peer that has vanished.
-///
-/// Only HTTP/2 between proxies gets `TCP_USER_TIMEOUT`, because that also closes a connection whose reader pauses (`man 7 tcp`). A proxy
-/// always reads HTTP/2, and slows single streams down by their windows.
 pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::ClusterPlan) {
     if matches!(cluster.members, ClusterDiscovery::Pipe(_) | ClusterDiscovery::Nobody) {
         return;
@@ -88,11 +84,6 @@ pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::ClusterPlan) {
             keepalive_probes: Some(uint(KEEPALIVE_PROBES)),
         })),
     }));
-    if let Some(timeout) = cluster.http.as_ref().and_then(|http| http.pings?.ack_timeout) {
-        let milliseconds = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        let bind = message.upstream_bind_config.get_or_insert_default();
-        bind.socket_options.push(option((TCP_USER_TIMEOUT, milliseconds)));
-    }
 }
 
 /// Adds the buffer and socket settings to a cluster, according to the hop (`leg`) that it serves.

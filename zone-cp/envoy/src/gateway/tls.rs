@@ -55,7 +55,7 @@ pub(super) fn chains(
         let mut inbound = with_policies(builder, listener, name);
         if let ConnectionHandler::Tcp(tcp) = &mut inbound.chain.handler {
             tcp.targets = outbound::tcp_targets(&mut builder.plan, &split);
-            adapt_to_backends(builder, &split, tcp);
+            set_connect_attempts(builder, &split, tcp);
         }
         guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
         for_host(inbound.chain, &format!("{name}_{host}"), host)
@@ -63,8 +63,8 @@ pub(super) fn chains(
     splits.into_iter().map(chain).collect()
 }
 
-/// Gives a TCP proxy the connection attempts of its backends, and lets the readers of their connections pause.
-fn adapt_to_backends(builder: &mut Builder<'_>, split: &TcpTrafficSplit, tcp: &mut TcpProxy) {
+/// Gives a TCP proxy the connection attempts of its backends.
+fn set_connect_attempts(builder: &Builder<'_>, split: &TcpTrafficSplit, tcp: &mut TcpProxy) {
     let rules = builder.matched.outbound.get(&Kind::MeshRetry);
     if let Some(rules) = rules.filter(|_| builder.updates_filters_in_place()) {
         let attempts = split
@@ -73,15 +73,5 @@ fn adapt_to_backends(builder: &mut Builder<'_>, split: &TcpTrafficSplit, tcp: &m
             .map(|backend| retry::connect_attempts(rules, &backend.destination));
         tcp.max_connect_attempts = attempts.min().flatten();
         failover::pause_between_attempts(tcp);
-    }
-    for target in &tcp.targets {
-        let http = builder
-            .plan
-            .clusters
-            .get_mut(&target.cluster)
-            .and_then(|cluster| cluster.http.as_mut());
-        if let Some(pings) = http.and_then(|http| http.pings.as_mut()) {
-            pings.ack_timeout = None;
-        }
     }
 }

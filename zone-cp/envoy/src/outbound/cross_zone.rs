@@ -10,22 +10,12 @@ use ursa_zone_world::{
     world::{MeshSnapshot, egress_zone},
 };
 
+use super::pings;
 use crate::{
-    plan::{
-        ClusterPlan,
-        cluster::{CrossZoneHop, Http2Keepalive},
-    },
+    plan::{ClusterPlan, cluster::CrossZoneHop},
     policy::failover,
 };
 
-/// HTTP/2 ping settings for a service that runs in only one other zone. Its requests cannot fail over to a different zone, so the timeouts
-/// are longer than those of [`failover::pings`]. The ingress acknowledges data for a vanished instance, so only a ping finds that: within 10 s.
-const PINGS: Http2Keepalive = Http2Keepalive {
-    interval: Duration::from_secs(4),
-    timeout: Duration::from_secs(5),
-    after_idle: Some(Duration::from_secs(1)),
-    ack_timeout: Some(super::own_zone::ACK_TIMEOUT),
-};
 /// Maximum age of a connection to another zone while one of that zone's ingresses drains. The age is short for two reasons: a load balancer
 /// may still send new connections to the draining ingress for a few seconds, and the ingress shuts down after 30 s.
 const RENEWAL: Duration = Duration::from_secs(5);
@@ -54,7 +44,7 @@ pub(super) fn set_defaults(mesh: &MeshSnapshot, to: &DestinationPort<'_>, cluste
     let distance = zones(mesh, to).map(|zone| distance(mesh, zone)).max();
     let pings = match to.destination.spans_zones() {
         true => Some(failover::pings(distance.unwrap_or_default())),
-        false => distance.map(|_| PINGS),
+        false => distance.map(|_| pings::TO_ONE_ZONE),
     };
     cluster.leg = pings.map(|_| CrossZoneHop::ToIngress);
     if let Some(http) = &mut cluster.http {

@@ -24,7 +24,7 @@ use ursa_model::{
 use ursa_policy::{DestinationPort, ParsedResource, ServiceDestination, callable};
 use ursa_zone_world::{changes::ConfigDependencyKey, directory::HEADLESS, world::MeshSnapshot};
 
-use super::{listener, own_zone};
+use super::{listener, pings};
 use crate::{
     Builder, CONNECT_TIMEOUT, capacity, names,
     plan::{
@@ -200,7 +200,7 @@ fn add_cluster(builder: &mut Builder<'_>, to: &DestinationPort<'_>, called: &str
         };
         cluster.breaker.outliers = None;
         cluster.breaker.budget = policy::retry::budget::of_cluster(builder.matched, to, !builder.lacks_route_filters);
-        own_zone::set_pings(&mut cluster);
+        pings::set_in_own_zone(&mut cluster);
         cluster
     });
     if let Some(tls) = &mut cluster.tls {

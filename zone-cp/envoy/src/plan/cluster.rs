@@ -180,12 +180,6 @@ pub struct Http2Keepalive {
     pub interval: Duration,
     /// The connection is closed if a ping has no answer within this time.
     pub timeout: Duration,
-    /// A request on a connection that was idle for this long also causes a ping.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub after_idle: Option<Duration>,
-    /// The connection is closed if the peer's kernel acknowledges no data, or takes none, for this long. It also limits a connection attempt.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ack_timeout: Option<Duration>,
 }
 
 impl UpstreamHttp {

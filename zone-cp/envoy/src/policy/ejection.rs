@@ -18,10 +18,10 @@ use crate::{
     plan::{ClusterPlan, balancer::BalancerPlan, circuit_breaker::OutlierDetectionPlan, protocol::HttpProtocol},
 };
 
-/// Default connect timeout of a TCP port whose connections are retried. Some connections wait for this long whenever the ejection of a
-/// vanished machine ends. It includes the TLS handshake, so a shorter one would add retries to an overloaded proxy's work.
+/// Default connect timeout of a port whose calls are retried. Some calls wait for this long whenever the ejection of a vanished machine
+/// ends. It includes the TLS handshake, so a shorter one would add retries to an overloaded proxy's work.
 const RETRIED_CONNECT: Duration = Duration::from_secs(4);
-/// Ejection time at such a port in the caller's zone, which Envoy rounds up to 2 s. A restart of the application ejects an instance there,
+/// Ejection time at such a TCP port in the caller's zone, which Envoy rounds up to 2 s. A restart of the application ejects an instance there,
 /// and the others may not bear its load for longer than necessary.
 const BRIEF_EJECTION: Duration = Duration::from_millis(1500);
 
@@ -57,7 +57,7 @@ pub(crate) fn set_default(matched: &ProxyPolicies, to: &DestinationPort<'_>, clu
         return ReserveKind::Empty;
     }
     let is_reconnected = !is_http && retry::repeats_connections(matched, to);
-    if is_reconnected && !timeout::limits_connecting(matched, to) {
+    if (is_retried || is_reconnected) && !timeout::limits_connecting(matched, to) {
         cluster.connect_timeout = RETRIED_CONNECT;
     }
     // At a TCP port of another zone, a host is an ingress. A failed connection may be the fault of one instance behind it.

@@ -48,8 +48,6 @@ pub(crate) fn pings(distance: ZoneDistance) -> Http2Keepalive {
             ZoneDistance::Continent => Duration::from_secs(1),
             ZoneDistance::World => Duration::from_secs(2),
         },
-        after_idle: None,
-        ack_timeout: None,
     }
 }
 
