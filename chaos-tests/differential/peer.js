@@ -69,7 +69,9 @@ async function serve(request, response) {
   const [breakAt, framing, { socket }] = [script.get('breakAt'), script.fields.get('framing'), request];
   const report = (/** @type {string} */ received) => writeSync(1, `${script.fields.get('id')} ${received}\n`);
   const receive = () => script.digest(request, 'serverRead').then(report, () => report('error'));
-  if (script.get('readsOn') === 1) receive();
+  // Node closes a connection that is silent for 5 s after its response, even during an upload.
+  const giveUp = () => report('idle');
+  if (script.get('readsOn') === 1) socket.prependOnceListener('timeout', giveUp), receive().then(() => socket.off('timeout', giveUp));
   else if (script.get('early') === 1) report('unread');
   else await receive();
   await sleep(Math.max(script.get('delay'), 0));

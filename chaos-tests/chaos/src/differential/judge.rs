@@ -55,7 +55,7 @@ pub(super) fn compare(
     }
     let differences = differences(round, script, direct, meshed);
     let explains = |row: &&str| differences.iter().all(|difference| manual.explains(row, route, difference));
-    match rows(round, script, route).find(explains) {
+    match rows(round, script, route, meshed).find(explains) {
         _ if differences.is_empty() => Comparison::Same,
         Some(row) => Comparison::Explained(row),
         None => Comparison::Wrong(differences.join("; ")),
@@ -128,7 +128,7 @@ fn has_foreign_deadline(round: &Round, call: &CallRecord) -> bool {
 }
 
 /// Yields the names of the manual's rows that are about what this call does.
-fn rows(round: &Round, script: &Script, route: Route) -> impl Iterator<Item = &'static str> {
+fn rows(round: &Round, script: &Script, route: Route, meshed: &CallRecord) -> impl Iterator<Item = &'static str> {
     let is_http = round.server.protocol() == Protocol::Http;
     let cancellations = round.scripts.iter().filter(|script| script.cancel.is_some()).count();
     let has_uploads = round.scripts.iter().any(|script| script.up.is_some());
@@ -141,6 +141,10 @@ fn rows(round: &Round, script: &Script, route: Route) -> impl Iterator<Item = &'
         (
             "a refusal comes during an upload, and the client reads only after its upload",
             is_http && script.early && !script.reads_on && [Client::Python, Client::Java].contains(&round.client),
+        ),
+        (
+            "a success comes during an upload, and the application closes without reading the rest",
+            script.reads_on && meshed.received == ["idle"],
         ),
         (
             "a gRPC server ends a call before its client does, while a slow reader or a full connection holds its messages in a proxy",
@@ -244,6 +248,26 @@ mod tests {
             Comparison::Wrong(_)
         ));
         assert_eq!(judge("", Script::default(), &response(200, 9), &response(200, 9)), Comparison::Same);
+    }
+
+    #[test]
+    fn early_success_may_become_an_error_only_if_the_server_gave_up() {
+        let row = "a success comes during an upload, and the application closes without reading the rest";
+        let script = Script {
+            reads_on: true,
+            ..Script::default()
+        };
+        let judge = |ending: CallRecord, received: &str| {
+            let meshed = CallRecord {
+                received: vec![received.to_owned()],
+                ..ending
+            };
+            let page = format!("| {row} | the client reports an error |");
+            judge(&page, script.clone(), &response(200, 9), &meshed)
+        };
+        assert_eq!(judge(error(), "idle"), Comparison::Explained(row));
+        assert!(matches!(judge(error(), "error"), Comparison::Wrong(_)));
+        assert!(matches!(judge(response(200, 9), "idle"), Comparison::Wrong(_)));
     }
 
     #[test]
