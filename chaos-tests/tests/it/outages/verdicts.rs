@@ -125,7 +125,10 @@ pub async fn expect_figures(mesh: &mut OutageMesh, unseen: impl Fn(&OutageCase) 
             // Allow 2 percentage points plus one call, which matters for a cell with few calls.
             let tolerance = 0.02 + 1.0 / calls;
             let agrees = (counted.0 / calls - 1.0).abs() <= tolerance && (unseen(cell) || (counted.1 - share).abs() <= tolerance);
-            (!agrees).then(|| format!("{cell}: the callers have {:.2?}, Ursa has {counted:.2?}", (calls, share)))
+            let failed = outcomes.iter().enumerate().filter(|(_, outcome)| !outcome.is_ok());
+            let first = Vec::from_iter(failed.map(|(number, outcome)| (number, &outcome.failure)).take(30));
+            let seen = (calls, share);
+            (!agrees).then(|| format!("{cell}: the callers have {seen:.2?}, Ursa has {counted:.2?}; the first failed calls: {first:?}"))
         };
         mesh.cells.iter().filter_map(problem).collect()
     })
